@@ -32,6 +32,7 @@ mod storage;
 mod table;
 mod train;
 mod train_market;
+mod trust;
 
 pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
@@ -66,6 +67,7 @@ pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
 pub(crate) use storage::{StorageCommand, VolumeCommand};
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
+pub(crate) use trust::TrustArgs;
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};

@@ -91,9 +91,16 @@ pub(crate) struct CliContext {
     pub(crate) dialer: Dialer,
     /// The file to which the coordinators' signed acknowledgements of commands are appended.
     pub(crate) acknowledgements: Option<PathBuf>,
+    /// The owners for whom the context encrypts jobs that name none.
+    pub(crate) default_trust: Vec<String>,
 }
 
 impl CliContext {
+    /// Returns the owners that a new job trusts, given its `--trust`.
+    pub(crate) fn trust(&self, given: &[String], is_public: bool) -> Vec<String> {
+        matrixai_client::encryption::trust_or_default(given, &self.default_trust, is_public)
+    }
+
     pub(crate) async fn client(&self) -> Result<Client> {
         let client = crate::terminal::connect(&self.cluster, self.dialer.clone())
             .await?

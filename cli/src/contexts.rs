@@ -37,6 +37,9 @@ pub(crate) struct ContextRecord {
     pub(crate) cluster_id: String,
     /// The name of the file in `authorities`, unless the cluster has no TLS.
     pub(crate) authority: Option<String>,
+    /// The default of `--trust`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) trust: Vec<String>,
 }
 
 impl ContextStore {
@@ -214,7 +217,12 @@ mod tests {
     fn a_key_survives_its_replacement_and_the_removal_of_its_context() {
         let directory = tempfile::tempdir().unwrap();
         let store = ContextStore(directory.path().to_owned());
-        let record = ContextRecord { cluster: vec![], cluster_id: "ab".into(), authority: None };
+        let record = ContextRecord {
+            cluster: vec![],
+            cluster_id: "ab".into(),
+            authority: None,
+            trust: vec![],
+        };
         store.save("lab", &record).unwrap();
         store.set_current("lab").unwrap();
         assert_eq!(store.find("lab").unwrap(), Some(record));

@@ -144,6 +144,10 @@ fn run(cli: Cli) -> Result<ExitCode> {
             };
             let Connection { cluster, tls_ca, key, context: name } =
                 given.resolve(cli.defaulted)?;
+            let record = name
+                .as_deref()
+                .map(|name| contexts::ContextStore::of_user()?.find(name))
+                .transpose()?;
             if let Some(name) = name.filter(|_| subcommand.description().may_spend) {
                 output::note(&format!(
                     "This command uses the context {name} and the key {}.",
@@ -157,6 +161,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 read: cli.read,
                 dialer: matrixai_client::rpc::dialer(tls_ca.as_deref())?,
                 acknowledgements: cli.acknowledgements,
+                default_trust: record.flatten().map(|record| record.trust).unwrap_or_default(),
             };
             if cli.defaulted.needs_cluster {
                 runtime.block_on(commands::catalog_references::resolve_options(

@@ -1,6 +1,7 @@
 //! Jobs and volumes that the coordinators cannot read.
 #![allow(clippy::unwrap_used)]
 
+mod models;
 mod tampering;
 
 use crate::harness::{
@@ -49,8 +50,13 @@ fn pipe(user: &Person, words: &str, last: &str, input: &[u8]) -> (Option<i32>, S
     )
 }
 
-/// Copies the writable memory of each coordinator into its folder, and returns the files there that contain a text.
+/// Returns the coordinators' files and memory dumps that contain a text.
 fn traces(cluster: &Cluster, text: &str) -> Vec<String> {
+    dump_memory(cluster).iter().flat_map(|folder| files_with(folder, text)).collect()
+}
+
+/// Copies the writable memory of each coordinator into its folder, and returns the folders.
+fn dump_memory(cluster: &Cluster) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     for (number, coordinator) in (1..).zip(&cluster.coordinators) {
         let (folder, process) = (
@@ -81,7 +87,7 @@ fn traces(cluster: &Cluster, text: &str) -> Vec<String> {
                 }
             }
         }
-        found.extend(files_with(&folder, text));
+        found.push(folder);
     }
     found
 }
@@ -263,6 +269,25 @@ fn only_trusted_owners_run_and_verify_an_encrypted_job() {
     assert!(!job.to_string().contains(&cluster.workers[2].text("machine")), "{job}");
     buyer.stdout_of("fetch -o got", job["job"].as_str().unwrap());
     assert_eq!(files_with(&buyer.directory.join("got"), "HiddenMarker3").len(), 1);
+    if let Some(clang) = needs::program("clang") {
+        crate::verified::compile(
+            clang,
+            &buyer,
+            "#include <stdio.h>\nint main(void) { return puts(\"HiddenMarker in a module\") < 0; }",
+        );
+        let job = buyer.json(
+            &format!(
+                "run --wasm p.wasm --tasks 2 --budget 1 --trust {},{}",
+                first.account, second.account
+            ),
+            "",
+        );
+        assert!(
+            job["verification"]["equal"].as_u64() > Some(0)
+                && job.to_string().contains("in a module"),
+            "{job}"
+        );
+    }
     assert_eq!(traces(&cluster, "HiddenMarker"), [""; 0]);
     cluster.assert_conserved();
 }

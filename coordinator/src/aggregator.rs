@@ -97,7 +97,7 @@ impl Aggregator {
             )));
         }
         let (pool, metrics) = (Arc::clone(&self.pool), Arc::clone(&self.metrics));
-        let workspace = Workspace::new(&job.spec, pool, self.storage.for_job(), metrics);
+        let workspace = Workspace::new(&job, pool, self.storage.for_job(), metrics);
         let (view, views) = watch::channel(Some((index, job)));
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         tokio::spawn(job::run((id, Arc::clone(&self.signer)), Arc::new(workspace), views, inbox));

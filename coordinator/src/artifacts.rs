@@ -29,8 +29,9 @@ use crate::telemetry::Metrics;
 use audiences::{Audience, Audiences};
 use disk::{DiskError, DiskStore, Presence};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
+use matrixai_proto::artifacts::ArtifactVerifier;
 use matrixai_proto::v1;
-use matrixai_protocol::{Hash, Sha256};
+use matrixai_protocol::Hash;
 use peers::{PeerError, Peers};
 use quota::{Holder, Quota};
 use reader::ArtifactReader;
@@ -478,7 +479,7 @@ impl ArtifactStore {
             return Err(ArtifactError::Protocol("the offset is beyond the end of the artifact"));
         }
         let (sender, receiver) = mpsc::channel(READ_AHEAD);
-        let hasher = (offset == 0).then(Sha256::new);
+        let hasher = (offset == 0).then(|| ArtifactVerifier::new(hash));
         let mut reader = ArtifactReader { disk: Arc::clone(from), hash, file, hasher };
         // A blocking thread is used per chunk rather than per reader, because slow or stalled
         // readers would otherwise occupy all of them.

@@ -14,6 +14,7 @@ use matrixai_proto::{
     referee::Provenance,
     v1::{self, DisputeFinding, command::Kind, dispute_case::Claim},
 };
+use matrixai_protocol::encryption::named_bytes;
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
 use matrixai_state::{
     State,
@@ -69,8 +70,15 @@ impl Hearing {
         hashes: &[Hash],
         bytes: u64,
     ) -> Result<DisputeFinding, Unavailable> {
+        let bytes = if bytes != 0 && state.masked_vault(self.0.job).is_some() {
+            named_bytes(bytes)
+        } else {
+            bytes
+        };
         for hash in hashes {
-            let file = self.open(shared, state, Provenance::Job, *hash).await?;
+            let file = self
+                .open(shared, state, Provenance::Job, state.artifact_address(self.0.job, *hash))
+                .await?;
             if file.is_none_or(|(_, size)| bytes != 0 && size != bytes) {
                 return Ok(DisputeFinding::decided(
                     [true, false],

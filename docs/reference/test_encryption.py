@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import (
     X25519PrivateKey,
     X25519PublicKey,
 )
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, AESGCMSIV
 
 ANSWERS = Path(__file__).resolve().parents[2] / "proto/encryption/known_answers.json"
@@ -64,10 +65,27 @@ def seal(purpose: bytes) -> bytes:
     return encapsulated + AESGCM(key).encrypt(nonce, KEY, b"")
 
 
+def digest(*parts: bytes) -> bytes:
+    return hashlib.sha256(b"".join(parts)).digest()
+
+
+def named(data: bytes) -> dict[str, bytes]:
+    """Returns the vault, and the masked hash, the address and the stored form of an artifact with one chunk."""
+    signer, mask_hash = Ed25519PrivateKey.from_private_bytes(derive(b"signer")), digest(derive(b"mask"))
+    public, body = signer.public_key().public_bytes_raw(), encrypt(b"named", digest(data) + bytes(8), data)
+    vault = digest(b"MatrixAI/vault/v1", public, mask_hash)[:16]
+    name = Cipher(algorithms.AES(derive(b"mask")), modes.ECB()).encryptor().update(digest(data))
+    signed = b"MatrixAI/named/1" + public + mask_hash + name + digest(body)
+    address = digest(b"MatrixAI/named/v1", vault, name)
+    return {"vault": vault, "masked_hash": name, "named_address": address, "named": signed + signer.sign(digest(signed)) + body}
+
+
 def answers() -> dict[str, str]:
     head, caller = b"MatrixAI/part/1\n" + place(7), place(7) + bytes([8]) * 32
     found = {
-        "vault": derive(b"vault")[:16],
+        **named(b"hello"),
+        "terms": encrypt(b"terms", b"subject", b"\x10\x01"),
+        "gradient": encrypt(b"gradient", JOB + bytes([8]) * 20 + (7).to_bytes(4, "little") + (1).to_bytes(4, "little"), b"hello"),
         "input": encrypt(b"input", b"", b"hello"),
         "part": head + encrypt(b"part", head, b"hello"),
         "record": encrypt(b"record", place(7), b"\x08\x07\x3a\x05hello"),

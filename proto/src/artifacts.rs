@@ -4,8 +4,12 @@
 //! Each call here talks to one coordinator. Failover, retries, timeouts and caching are the
 //! caller's policy.
 
+mod verifier;
+
+pub use verifier::{ArtifactVerifier, NAMED_MAGIC};
+
 use crate::v1::{self, artifacts_client::ArtifactsClient, put_request::Part};
-use matrixai_protocol::Sha256;
+
 use std::sync::Arc;
 use tonic::{
     IntoRequest, Request, Status, Streaming,
@@ -83,7 +87,7 @@ pub struct Download {
     /// The size of the whole artifact, once a reply has announced it.
     size: Option<u64>,
     /// The hash of the bytes before `offset`, or `None` if the caller verifies the artifact.
-    hasher: Option<Sha256>,
+    hasher: Option<ArtifactVerifier>,
     audiences: Vec<v1::Audience>,
     metadata: MetadataMap,
     replies: Option<Streaming<v1::GetReply>>,
@@ -97,7 +101,7 @@ impl Download {
             bytes_max,
             offset: 0,
             size: None,
-            hasher: Some(Sha256::new()),
+            hasher: Some(ArtifactVerifier::new(sha256.try_into().unwrap_or_default())),
             audiences: Vec::new(),
             metadata: MetadataMap::new(),
             replies: None,
@@ -106,8 +110,9 @@ impl Download {
 
     /// Continues after the bytes that an earlier download received. The hash check covers them.
     #[must_use]
-    pub fn resuming_after(self, prefix: &[u8]) -> Self {
-        Self { offset: prefix.len() as u64, hasher: Some(Sha256::with_prefix(prefix)), ..self }
+    pub fn resuming_after(mut self, prefix: &[u8]) -> Self {
+        self.hasher.iter_mut().for_each(|hasher| hasher.update(prefix));
+        Self { offset: prefix.len() as u64, ..self }
     }
 
     /// Starts at `offset` and skips the hash check, for a caller that wants only the end of an
@@ -224,7 +229,7 @@ impl Download {
             }
             // After the last byte, it does not matter how the stream ends.
             _ if self.size.is_some_and(|size| self.offset >= size) => {
-                match self.hasher.clone().map(Sha256::finish) {
+                match self.hasher.clone().map(ArtifactVerifier::finish) {
                     Some(hash) if hash[..] != self.sha256 => Err(DownloadError::WrongHash),
                     _ => Ok(None),
                 }

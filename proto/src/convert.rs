@@ -6,6 +6,7 @@
 
 mod array;
 mod blocks;
+mod encryption;
 mod language;
 mod steps;
 mod training;

@@ -14,6 +14,7 @@ use crate::identity::IdentityError;
 use crate::keyed_locks::KeyedLocks;
 use crate::sealer::Sealer;
 use cache::CacheKey;
+use matrixai_encryption::{Cipher, HashMask};
 use matrixai_model::WeightFile;
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
@@ -60,6 +61,9 @@ pub(crate) struct Artifacts {
     client: Option<([u8; 20], [u8; 20])>,
     /// Whether the uploads are output files, which a coordinator refuses far beyond their owner's quota.
     stores_outputs: bool,
+    /// The key of an encrypted training or inference job, and its mask. Callers still name artifacts by the hashes of
+    /// their plaintexts, and the cache holds those plaintexts.
+    names: (Cipher, HashMask),
     /// Per-artifact locks, because concurrent downloads of one artifact would write to the same
     /// file.
     downloads: Arc<KeyedLocks<Hash, ()>>,
@@ -139,6 +143,7 @@ impl Artifacts {
         Self {
             client: None,
             stores_outputs: false,
+            names: Default::default(),
             downloads,
             cache,
             models,
@@ -162,6 +167,16 @@ impl Artifacts {
     /// as private as the job.
     pub(crate) fn for_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
         Self { client: Some((job, tenant)), ..self.clone() }
+    }
+
+    /// Returns a client that stores and reads named artifacts with this key, if it is not empty.
+    pub(crate) fn with_names(self, cipher: Cipher) -> Self {
+        let mask = cipher.mask();
+        Self { names: (cipher, mask), ..self }
+    }
+
+    pub(crate) const fn mask(&self) -> &HashMask {
+        &self.names.1
     }
 
     /// Returns a client that uploads the output files of tasks.
@@ -239,8 +254,50 @@ impl Artifacts {
         Ok(bytes)
     }
 
-    /// Downloads an artifact and verifies its hash.
+    /// Downloads an artifact, decrypts it if it is named, and verifies its hash.
     async fn download(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+        destination: Destination<'_>,
+    ) -> Result<(), ArtifactError> {
+        let (cipher, hash) = (self.names.0.clone(), *hash);
+        let (address, bytes_max) =
+            (self.mask().address(&hash), self.mask().stored_bytes(bytes_max));
+        let decrypted = match destination {
+            _ if !cipher.has_key() => {
+                return self.download_stored(&address, bytes_max, destination).await;
+            }
+            Destination::Memory(bytes) => {
+                let mut stored = Vec::new();
+                self.download_stored(&address, bytes_max, Destination::Memory(&mut stored)).await?;
+                blocking(move || cipher.decrypt_named(&hash, stored))
+                    .await
+                    .map(|plain| *bytes = plain)
+            }
+            Destination::File(path) => {
+                self.download_stored(&address, bytes_max, Destination::File(path)).await?;
+                let partial = path.to_owned();
+                let decrypted = blocking(move || {
+                    cipher.decrypt_named_file(
+                        &hash,
+                        &std::fs::File::options().read(true).write(true).open(partial)?,
+                    )
+                })
+                .await;
+                if !matches!(decrypted, Ok(Ok(()))) {
+                    discard(Some(path)).await?;
+                }
+                decrypted.map_err(IdentityError::io("decrypt", path))?
+            }
+        };
+        decrypted.map_err(|error| ArtifactError::Unavailable {
+            artifact: hex::encode(address),
+            last: Status::data_loss(error.to_string()),
+        })
+    }
+
+    async fn download_stored(
         &self,
         hash: &Hash,
         bytes_max: u64,
@@ -390,6 +447,15 @@ impl Artifacts {
         bytes: Arc<[u8]>,
         purpose: Purpose,
     ) -> Result<(), ArtifactError> {
+        let (cipher, plain_hash) = (self.names.0.clone(), *hash);
+        let bytes = match cipher.has_key() {
+            true => {
+                blocking(move || cipher.encrypt_named(&plain_hash, &bytes).map_or(bytes, Arc::from))
+                    .await
+            }
+            false => bytes,
+        };
+        let hash = &self.mask().address(hash);
         let mut last = None;
         let mut refused = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);

@@ -52,6 +52,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
     if wire.key.is_empty() || wire.key.len() > KEY_BYTES_MAX {
         return Err(BadAssignment::Key);
     }
+    let encrypted = wire.encryption.is_some().then(|| wire.encode_to_vec());
     let task = match wire.task.ok_or(BadAssignment::NoTask)? {
         Wire::Drill(drill) => Task::Drill(drill_task(&drill)?),
         Wire::Reveal(reveal) => Task::Reveal(Reveal { unit: bytes("unit", &reveal.unit)? }),
@@ -151,7 +152,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? })
         }
     };
-    Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task })
+    Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task, encrypted })
 }
 
 fn dispute_task(wire: v1::DisputeTask) -> Result<Dispute, BadAssignment> {
@@ -326,7 +327,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         since_ms,
         checkpoint,
         custody,
-        key: wire.key.map(Box::new),
+        is_encrypted: false,
         agreement,
     })
 }

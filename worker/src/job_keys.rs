@@ -5,8 +5,15 @@
 //! second assignment with the same id and another key or none. So each id is bound to one key while it is in use.
 
 use crate::{agent::Array, sealer::Sealer};
+use crate::{
+    agent::{Assignment, Task},
+    convert,
+};
 use matrixai_encryption::Cipher;
+use matrixai_encryption::training_subject;
+use matrixai_proto::v1::{self, assignment::Task as Wire, dispute_case::Claim};
 use matrixai_protocol::array::{GangNetwork, Work};
+use prost::Message as _;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -16,7 +23,11 @@ use std::{
 /// The time for which an id stays bound after its last assignment. It exceeds the lifetimes of all caches and streams.
 const RETENTION: Duration = Duration::from_secs(120);
 
-/// The keys of the array jobs that this machine runs or has just run. A job that is not encrypted has an empty one.
+const CHANGED: &str = "the assignment of an encrypted job has parts that its buyer did not encrypt";
+/// The reason of a machine that was enrolled after the job's submission. The fault is not the job's.
+pub(crate) const LACKS_KEY: &str = "this machine does not have the key of the encrypted job yet";
+
+/// The keys of the jobs that this machine runs or has just run. A job that is not encrypted has an empty one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobKeys(Arc<Mutex<BTreeMap<[u8; 20], Binding>>>);
 
@@ -36,26 +47,47 @@ pub(crate) struct KeyUse {
 }
 
 impl JobKeys {
-    /// Returns the key of an assignment. For an encrypted job, it replaces the owner with a secret id, so that no
-    /// invented job shares the caches and directories of the buyer's encrypted jobs.
+    /// Returns the key of an assignment that belongs to a job, and unmasks its hashes. The owner of an encrypted job is
+    /// replaced with a secret id, so that no invented job shares the caches and directories of the buyer's encrypted jobs.
     ///
     /// # Errors
     /// Returns the reason why the assignment must not run.
-    pub(crate) fn admit(&self, sealer: &Sealer, array: &mut Array) -> Result<KeyUse, &'static str> {
+    pub(crate) fn admit(
+        &self,
+        sealer: &Sealer,
+        assignment: &mut Assignment,
+    ) -> Result<Option<KeyUse>, &'static str> {
+        let Some(job) = assignment.task.job() else { return Ok(None) };
         let mut cipher = Cipher::default();
-        if let Some(sealed) = &array.key {
-            let opened =
-                sealer.open_job_key(sealed).ok().filter(|key| key.vault() == array.private_vault());
+        if let Some(encoded) = &assignment.encrypted {
+            let mut wire = v1::Assignment::decode(&encoded[..]).map_err(|_| CHANGED)?;
+            let encryption = wire.encryption.take().unwrap_or_default();
+            let sealed = encryption.key.as_ref().ok_or(LACKS_KEY)?;
+            let opened = sealer
+                .open_job_key(sealed)
+                .ok()
+                .filter(|key| key.vault().is_some_and(|vault| vault[..] == encryption.vault));
             cipher =
                 opened.ok_or("the job's key was changed, or was not sealed to this machine")?;
-            if !runs_only_its_bundle(array) {
-                return Err(
-                    "the assignment of an encrypted job has parts that its buyer did not encrypt",
-                );
+            check_terms(&cipher, &encryption, wire.task.as_ref())?;
+            wire.task = cipher.mask().removed(wire.task);
+            assignment.task = convert::assignment(wire).map_err(|_| CHANGED)?.task;
+            let tenant = sealer.secret_id(&sealed.sender);
+            match &mut assignment.task {
+                Task::CheckAnswer(check) if check.listing.is_none() => check.owner = tenant,
+                Task::Dispute(dispute) if dispute.listing.is_none() => dispute.owner = tenant,
+                Task::CheckAnswer(_) | Task::Dispute(_) => return Err(CHANGED),
+                task => {
+                    if let Some(array) = task.array_mut() {
+                        if array.private_vault() != cipher.vault() || !runs_only_its_bundle(array) {
+                            return Err(CHANGED);
+                        }
+                        (array.owner, array.is_encrypted) = (tenant, true);
+                    }
+                }
             }
-            array.owner = sealer.secret_id(&sealed.sender);
         }
-        self.bind(array.job, cipher).ok_or("another assignment of the same job had another key")
+        self.bind(job, cipher).map(Some).ok_or("another assignment of the same job had another key")
     }
 
     fn bind(&self, job: [u8; 20], cipher: Cipher) -> Option<KeyUse> {
@@ -99,6 +131,42 @@ impl Drop for KeyUse {
     }
 }
 
+/// Checks that the buyer has ordered a task's model, and that the ledger states its consent to disputes truly. A machine
+/// that refused a dispute which the ledger expects would lose it.
+fn check_terms(
+    cipher: &Cipher,
+    encryption: &v1::JobEncryption,
+    task: Option<&Wire>,
+) -> Result<(), &'static str> {
+    let of_training = |context: &Option<v1::TrainingContext>| {
+        context.as_ref().and_then(|of| of.spec.as_ref()).map(training_subject)
+    };
+    let subject = match task {
+        Some(Wire::Train(task)) => of_training(&task.context),
+        Some(Wire::Reduce(task)) => of_training(&task.context),
+        Some(Wire::Replay(task)) => of_training(&task.context),
+        Some(Wire::Steps(task)) => of_training(&task.context),
+        Some(Wire::CheckAnswer(task)) => Some(task.bundle.clone()),
+        Some(Wire::Array(task))
+            if matches!(
+                task.program.as_ref().and_then(v1::Program::work),
+                Some(Work::Inference | Work::Serving)
+            ) =>
+        {
+            task.custody.as_ref().map(|of| of.bundle.clone())
+        }
+        Some(Wire::Dispute(_)) if !encryption.discloses => None,
+        Some(Wire::Dispute(task)) => task.case.as_ref().and_then(|case| match &case.claim {
+            Some(Claim::Answer(claim)) => case.spec.is_none().then(|| claim.bundle.clone()),
+            _ => case.spec.as_ref().map(training_subject),
+        }),
+        // A program's bundle authenticates itself, and the remaining tasks load no model.
+        _ => return Ok(()),
+    };
+    let terms = subject.and_then(|subject| cipher.decrypt_terms(&subject, &encryption.terms).ok());
+    terms.filter(|terms| terms.discloses == encryption.discloses).map(drop).ok_or(CHANGED)
+}
+
 /// Whether all code, files and peers of a lease come from encrypted data. A coordinator writes everything else.
 fn runs_only_its_bundle(array: &Array) -> bool {
     let program = &array.program;
@@ -106,7 +174,7 @@ fn runs_only_its_bundle(array: &Array) -> bool {
         Some(mesh) => array.spec.gang && mesh.0 == GangNetwork::Private,
         None => !array.spec.gang && array.hosts.is_empty(),
     };
-    program.work == Work::Bundle
+    matches!(program.work, Work::Bundle | Work::Wasm | Work::Inference | Work::Serving)
         && array.custody.as_ref().is_some_and(|custody| custody.bundle.is_some())
         && program.env.is_empty()
         && program.inputs.is_empty()

@@ -36,6 +36,7 @@ pub(crate) use language::TrainingStore;
 pub(crate) use rows::RowCache;
 pub(crate) use tenants::Tenants;
 
+use crate::job_keys::LACKS_KEY;
 use crate::{
     agent::{Assignment, BlockWork, Event, FAILED_PART, Report, Task, TaskEnd},
     cancel::Cancel,
@@ -47,6 +48,7 @@ use crate::{
 };
 use failure::Failure;
 use job::{Job, PROGRAM, WorkerStart};
+use matrixai_encryption::HashMask;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{ids::machine_id, spec::Model};
 use observed::AssignmentTelemetry;
@@ -94,11 +96,7 @@ impl Runners {
     /// Starts a runner, the async task that carries out an assignment and sends a `Finished` event
     /// when it ends.
     pub(crate) fn start(&mut self, mut assignment: Assignment) {
-        let key = assignment
-            .task
-            .array_mut()
-            .map(|array| self.env.keys.admit(&self.env.sealer, array))
-            .transpose();
+        let key = self.env.keys.admit(&self.env.sealer, &mut assignment);
         let cipher = key.iter().flatten().map(|of| of.cipher.clone()).next().unwrap_or_default();
         let cancel = Cancel::default();
         // Forget the cancellation tokens of the assignments that have already ended.
@@ -109,6 +107,11 @@ impl Runners {
         let (artifacts, tenant) = match self.env.tenants.for_task(&assignment.task) {
             Some((job, tenant)) => (self.env.artifacts.for_job(job, tenant.id), Some(tenant)),
             None => (self.env.artifacts.clone(), None),
+        };
+        let artifacts = if assignment.task.has_model() {
+            artifacts.with_names(cipher.clone())
+        } else {
+            artifacts
         };
         let job = Job {
             env: Arc::clone(&self.env),
@@ -132,9 +135,10 @@ impl Runners {
                     .guard(perform(&job, &arrays, &assignment.task))
                     .await
                     .unwrap_or(Err(Failure::Stopped)),
+                Err(LACKS_KEY) => Err(Failure::internal(LACKS_KEY)),
                 Err(reason) => Err(Failure::Rejected(reason)),
             };
-            let end = end(&assignment, result);
+            let end = end(&assignment, job.mask(), result);
             observed.end(&end);
             job.mailbox.send(Event::Finished { key: assignment.key, end }).await;
         });
@@ -220,7 +224,7 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
 
 /// Converts a runner's result into the outcome for the agent. A failed drill is forfeited without a
 /// report, so that nothing about its result leaks.
-fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
+fn end(assignment: &Assignment, mask: &HashMask, result: Result<(), Failure>) -> TaskEnd {
     let mut false_delta = None;
     let is_public_reason = matches!(
         result,
@@ -262,8 +266,10 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let public = matches!(&assignment.task, Task::Array(array) if array.private_vault().is_none());
     let detail = if public { detail } else { without_quotations(&detail) };
     tracing::warn!(key = assignment.key, reason, detail, "a task failed");
-    let is_hidden =
-        !is_public_reason && matches!(&assignment.task, Task::Array(array) if array.key.is_some());
+    let is_hidden = !is_public_reason
+        && assignment.encrypted.is_some()
+        && false_delta.is_none()
+        && detail != LACKS_KEY;
     let detail = if is_hidden {
         "the job is encrypted, so only the worker's log has the reason".to_owned()
     } else {
@@ -309,7 +315,8 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         block: None,
         false_delta,
     };
-    let report = convert::report(&assignment.key, FAILED_PART, Kind::TaskFailed(failed));
+    let report =
+        convert::report(&assignment.key, FAILED_PART, mask.applied(Kind::TaskFailed(failed)));
     TaskEnd::Failed { report: Some(report), retry: reduction && reason != "bad_data" }
 }
 

@@ -372,6 +372,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
             ..v1::OrderTerms::default()
         };
         Kind::SubmitTraining(v1::SubmitTraining {
+            trust: None,
             name: "book".into(),
             verifier_query: String::new(),
             spec: Some(fixtures::spec()),

@@ -447,6 +447,7 @@ impl SimulatedUsers {
         };
         let vault = self.vault();
         Kind::SubmitTraining(v1::SubmitTraining {
+            trust: None,
             name: "digits".into(),
             verifier_query: String::new(),
             spec: Some(spec),

@@ -53,7 +53,7 @@ pub use dry_run::{DryRun, UploadSummary};
 pub use fetch::FetchedOutputs;
 pub(crate) use fetch::fetch_save;
 pub use forecast::{ArrayForecast, DurationEstimate};
-pub use job_file::{is_array_job_file, read_job_file};
+pub use job_file::{is_array_job_file, read_job_file, read_job_file_trusting};
 pub use model_jobs::refuse_model_job;
 pub use omitted::OmittedPaths;
 pub use output::{OutputChunk, TaskStream};

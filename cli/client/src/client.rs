@@ -77,6 +77,8 @@ pub struct Client {
     reader: Option<Arc<Signer>>,
     time: CachedLedgerTime,
     ciphers: crate::encryption::KnownCiphers,
+    /// The key with which uploads and downloads are named artifacts, unless it is empty.
+    names: crate::encryption::Cipher,
     /// The file to which the client appends the coordinators' signed acknowledgements of its
     /// commands.
     acknowledgements: Option<PathBuf>,
@@ -113,6 +115,7 @@ impl Client {
             reader: None,
             time: CachedLedgerTime::default(),
             ciphers: Default::default(),
+            names: Default::default(),
             acknowledgements: None,
             observer,
         };
@@ -188,6 +191,22 @@ impl Client {
     /// Returns the observer that receives this client's notices and progress.
     pub fn observer(&self) -> &Arc<dyn Observer> {
         &self.observer
+    }
+
+    /// Returns a client that encrypts its uploads and decrypts its downloads with the key of a training or an inference job.
+    /// Its caller still names each artifact by the hash of the plaintext.
+    #[must_use]
+    pub fn with_names(&self, names: crate::encryption::Cipher) -> Self {
+        Self { names, ..self.clone() }
+    }
+
+    /// Returns the mask of the key that [`Self::with_names`] has set.
+    pub fn mask(&self) -> crate::encryption::HashMask {
+        self.names.mask()
+    }
+
+    pub(crate) const fn names(&self) -> &crate::encryption::Cipher {
+        &self.names
     }
 
     pub(crate) const fn ciphers(&self) -> &crate::encryption::KnownCiphers {

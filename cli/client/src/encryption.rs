@@ -4,10 +4,12 @@
 //! results then decrypt them with the key of [`Client::with_reader`](crate::Client::with_reader).
 
 mod known;
+mod models;
 mod opening;
 mod owners;
 pub(crate) mod pins;
 
 pub(crate) use known::KnownCiphers;
-pub use matrixai_encryption::Cipher;
-pub use owners::TrustedOwner;
+pub use matrixai_encryption::{Cipher, HashMask};
+pub use models::{ModelEncryption, TrustOptions};
+pub use owners::{TrustedOwner, trust_or_default};

@@ -57,9 +57,7 @@ impl Client {
             )
             .named("tampered"));
         }
-        let encrypted = job.array.as_ref().filter(|array| array.trust.is_some());
-        let vault =
-            encrypted.and_then(|array| array.custody.as_ref()).map(|of| of.vault.as_slice());
+        let vault = job.encryption().map(|trust| trust.vault.as_slice());
         Pin::of_job(&self.cluster_id(), id).check("job", vault)
     }
 

@@ -25,6 +25,7 @@ pub async fn download_safetensors(client: &Client, job: &v1::Job) -> Result<Vec<
     if job.model.is_empty() {
         return Err(Error::refused(format!("job {} has no model yet", hex::encode(&job.id))));
     }
+    let (client, job) = client.open_model_job(job).await?;
     let bytes = client.download(&job.model).await?;
     let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
     let weights = Weights::from_bytes(&spec, &bytes)

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod content;
+mod named;
 pub(crate) mod packing;
 mod progress;
 pub(crate) mod saving;
@@ -57,8 +58,11 @@ impl Readers {
     }
 
     /// Returns the readers for a training job that is about to be submitted, with a new vault if it
-    /// is private.
+    /// is private. The vault of an encrypted job follows from the client's key for named artifacts.
     pub(crate) async fn of_training(client: &Client, public: bool) -> Result<Self> {
+        if let Some(vault) = client.names().vault() {
+            return Ok(Self::Vault(vault));
+        }
         if public {
             return Ok(Self::Everybody);
         }
@@ -145,6 +149,7 @@ impl Uploader<'_> {
         content: Content,
         transfer: &TransferProgress,
     ) -> Result<()> {
+        let (hash, content) = named::encrypt(self.client.names(), hash, content).await?;
         let (mut attempts, progress) =
             (Attempts::new(self.client, "upload"), Progress::new(transfer));
         let mut is_first = true;
@@ -260,6 +265,9 @@ impl Client {
     /// # Errors
     /// Fails like [`Self::download`], or if the file cannot be written.
     pub async fn download_to(&self, hash: &[u8], bytes_max: u64, path: &Path) -> Result<u64> {
+        if self.names().has_key() {
+            return self.download_named_to(hash, bytes_max, path).await;
+        }
         let mut probe = FailoverDownload::new(self, hash, Download::new(hash, bytes_max));
         probe.next_chunk().await?;
         let bytes = probe.inner.size();
@@ -301,6 +309,16 @@ impl Client {
 
     /// Downloads an artifact, and refuses one of more than `bytes_max` bytes.
     pub(crate) async fn download_at_most(&self, hash: &[u8], bytes_max: u64) -> Result<Vec<u8>> {
+        if !self.names().has_key() {
+            return self.download_stored(hash, bytes_max).await;
+        }
+        let (hash, mask) = (named::parse(hash)?, self.mask());
+        let stored =
+            self.download_stored(&mask.address(&hash), mask.stored_bytes(bytes_max)).await?;
+        Ok(self.names().decrypt_named(&hash, stored)?)
+    }
+
+    async fn download_stored(&self, hash: &[u8], bytes_max: u64) -> Result<Vec<u8>> {
         let mut download = FailoverDownload::new(self, hash, Download::new(hash, bytes_max));
         let mut bytes = Vec::new();
         loop {

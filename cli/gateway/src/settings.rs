@@ -58,6 +58,9 @@ pub struct RentalEntry {
     pub query: Option<String>,
     pub verifiers: Option<String>,
     pub uses_own_machines: bool,
+    /// The owners for whose machines the model's jobs are encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<matrixai_client::encryption::TrustOptions>,
     pub replicas_min: u16,
     pub replicas_max: u16,
     pub idle_s: u64,

@@ -76,7 +76,7 @@ pub(crate) async fn submit(
         job.within_s = (order.duration_s + 2 * ORDER_WAIT_S) as u32;
         job.rent = Some(order);
     }
-    buyer.submit(job).await
+    batch.pinned.submit(buyer, job).await
 }
 
 /// Returns an order for these machines that lasts as long as the budget.
@@ -118,6 +118,8 @@ fn order_for(machines: &[Candidate], budget: u128, fee_bp: u32) -> Result<v1::Pl
 pub(crate) struct Collector<'a> {
     buyer: &'a Buyer,
     job: Vec<u8>,
+    /// The client that reads the job's artifacts.
+    reader: matrixai_client::Client,
     /// The position of each task's sequence in the batch, and the hash of its request.
     tasks: Vec<(u32, Hash)>,
     /// The roots of the reports that have been read.
@@ -138,6 +140,7 @@ impl<'a> Collector<'a> {
         Ok(Self {
             buyer,
             job: job.id.clone(),
+            reader: buyer.client.open_model_job(job).await?.0,
             tasks: tasks.ok_or_else(malformed)?,
             seen: BTreeSet::new(),
             next: 0,
@@ -222,7 +225,7 @@ impl<'a> Collector<'a> {
 
     /// Downloads a report's records. Records that a machine has withheld count as empty.
     async fn download(&self, report: &v1::ArrayReport) -> Result<Vec<u8>> {
-        match self.buyer.client.download_part(&report.records).await {
+        match self.reader.download_part(&self.reader.mask().removed(report.records.clone())).await {
             Err(error) if error.kind() != matrixai_client::ErrorKind::Unreachable => Ok(Vec::new()),
             downloaded => downloaded,
         }

@@ -11,6 +11,7 @@
 //!
 //! The first two files are a pure function of the next four, so verification derives them again.
 
+use crate::market::{Buyer, MarketTerms};
 use crate::{
     input::{BatchInput, EMPTY_PROMPT_BODY},
     journal::{Journal, replace},
@@ -20,6 +21,7 @@ use crate::{
 };
 use chrono::{DateTime, Local};
 use matrixai_answers::ModelShape;
+use matrixai_client::encryption::TrustOptions;
 use matrixai_client::{
     Error, Result,
     inference::{InferenceSource, files_hash},
@@ -87,6 +89,9 @@ struct Manifest {
     /// A description of how the user's file was read. Batches of earlier releases have none.
     #[serde(default)]
     input: Option<InputSummary>,
+    /// The owners that an encrypted batch trusts, and its key, which is sealed to its buyer, in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    encryption: Option<(TrustOptions, String)>,
 }
 
 /// The numbers of a batch's requests and tokens.
@@ -145,8 +150,15 @@ impl Batch {
     ) -> Result<Self> {
         let (now, vault) = (Local::now(), transfer::random()?);
         let (created, template_time) = (now.timestamp(), now.naive_local().and_utc().timestamp());
-        let mut manifest =
-            Manifest { format: FORMAT, settings, created, template_time, vault, input: None };
+        let mut manifest = Manifest {
+            format: FORMAT,
+            settings,
+            created,
+            template_time,
+            vault,
+            input: None,
+            encryption: None,
+        };
         let frontend = manifest.frontend(source.shape(), source.texts())?;
         let requests = input(frontend.default_url())?;
         manifest.input = Some(requests.summary());
@@ -240,6 +252,48 @@ impl Batch {
             )
         });
         own == others
+    }
+
+    /// Returns the owners that the batch trusts, if it is encrypted.
+    #[must_use]
+    pub fn trust(&self) -> Option<&TrustOptions> {
+        self.manifest.encryption.as_ref().map(|(options, _)| options)
+    }
+
+    /// Encrypts a new batch if the terms ask for that, or opens the key of a saved one. This must precede its jobs.
+    ///
+    /// # Errors
+    /// Fails like [`MarketTerms::admit_trust`], or if the batch was begun with other owners.
+    pub async fn admit_trust(&mut self, buyer: &Buyer, terms: &mut MarketTerms) -> Result<()> {
+        let begun_with = self.trust().cloned().unwrap_or_default();
+        if is_batch_directory(&self.directory)
+            && terms.trust.encrypts()
+            && terms.trust != begun_with
+        {
+            return Err(Error::usage(
+                "this batch was begun with another --trust or --disclose, which cannot change",
+            )
+            .with_hint(": leave both out, or choose another directory with --out"));
+        }
+        if begun_with.encrypts() {
+            terms.trust = begun_with;
+        }
+        terms.admit_trust(buyer).await?;
+        let Some(encryption) = &mut terms.encryption else { return Ok(()) };
+        match &self.manifest.encryption {
+            Some((_, key)) => {
+                encryption.restore_key(&buyer.client, &hex::decode(key).unwrap_or_default()).await?
+            }
+            None => {
+                self.manifest.encryption = Some((
+                    terms.trust.clone(),
+                    hex::encode(encryption.sealed_key(&buyer.client, &buyer.signer)),
+                ))
+            }
+        }
+        self.pinned = self.pinned.clone().encrypted(Some(encryption.clone()));
+        self.manifest.vault = self.pinned.vault;
+        Ok(())
     }
 
     /// Divides the model into pieces, so that it can be split into stages.

@@ -64,7 +64,13 @@ impl Checking {
         let (offered, mut held) = available(query.text()).await?;
         let is_single = is_array_job && terms.machines == Some(1) && query.explicit().is_none();
         // A listing's verifiers are its hosts, and a single machine has none whatever the query says.
-        if query.is_restricted() && !is_listed && !is_single && !is_verified_by(&offered, &held) {
+        // With a single trusted owner the answers stay unchecked, which the plan says.
+        if query.is_restricted()
+            && !terms.trust.encrypts()
+            && !is_listed
+            && !is_single
+            && !is_verified_by(&offered, &held)
+        {
             let (offered, held) = available("").await?;
             if is_verified_by(&offered, &held) {
                 return Err(query.refusal());

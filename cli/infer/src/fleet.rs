@@ -128,7 +128,7 @@ impl Fleet {
         let (commands, inbox) = mpsc::unbounded_channel();
         let (events, from_fleet) = mpsc::unbounded_channel();
         let (mut record, samples) =
-            store.as_ref().map(FleetStore::load).transpose()?.unwrap_or_default();
+            store.as_ref().map(|store| store.load(&pinned.mask())).transpose()?.unwrap_or_default();
         (record.budget.total, record.budget.set_aside) = (plan.budget, plan.royalty_limit);
         let template = (pinned.job(buyer, terms, Vec::new()).await?, Instant::now());
         let (fee_bp, mut rentals) = (buyer.client.policy().await?.fee_bp, Vec::new());
@@ -323,7 +323,7 @@ impl Fleet {
         self.events
             .send(FleetEvent::Provided(
                 slot,
-                StageMachine { job, id, key, layers },
+                StageMachine { job, id, key, layers, mask: self.pinned.mask() },
                 requests.clone(),
             ))
             .ok();
@@ -414,8 +414,11 @@ impl Fleet {
         }
         let malformed =
             |_| Error::new(ErrorKind::Unknown, "the cluster has returned a malformed id");
-        let submitted =
-            self.buyer.submit(job).await.and_then(|id| id.try_into().map_err(malformed));
+        let submitted = self
+            .pinned
+            .submit(&self.buyer, job)
+            .await
+            .and_then(|id| id.try_into().map_err(malformed));
         if machine.offer.is_some() {
             self.resolve_claim(&submitted);
         }
@@ -442,6 +445,7 @@ impl Fleet {
     fn connect(&mut self, rental: Rental) -> Requests {
         let job = rental.job;
         self.open.insert(job, rental);
+        self.pinned.encryption.iter().for_each(|of| of.pin(&self.buyer.client, &job));
         let ((sender, requests), buyer, events) =
             (mpsc::unbounded_channel(), self.buyer.clone(), self.events.clone());
         let allowance =

@@ -1,6 +1,8 @@
 //! The state of a fleet that must outlive its process: its spending, its rentals and its checks.
 
+use crate::market::MarketTerms;
 use crate::{budget::Budget, market::PinnedBundle, pipeline::Sample};
+use matrixai_client::encryption::{Cipher, HashMask};
 use matrixai_client::{Error, Result, inference::InferenceSource, transfer};
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{Hash, sha256};
@@ -157,7 +159,12 @@ impl FleetStore {
     ///
     /// # Errors
     /// Fails if the store cannot be read or written, or the model exceeds a limit.
-    pub fn pin(&self, model: v1::InferenceModel, account: &[u8]) -> Result<PinnedBundle> {
+    pub fn pin(
+        &self,
+        model: v1::InferenceModel,
+        account: &[u8],
+        terms: &MarketTerms,
+    ) -> Result<PinnedBundle> {
         let secret = match self.directory.read(SECRET).map_err(failed)? {
             Some(secret) => secret,
             None => {
@@ -169,19 +176,34 @@ impl FleetStore {
             }
         };
         let derived = sha256(&[&secret, account]);
+        // Other owners get another key, so that a former one cannot read the new jobs.
+        let key = sha256(&[
+            b"MatrixAI/gateway-key/v1",
+            &secret,
+            account,
+            terms.trust.trust.join(",").as_bytes(),
+        ]);
+        let mut encryption = terms.encryption.clone();
+        encryption.iter_mut().for_each(|of| of.cipher = Cipher::new(key));
         let (salt, vault) =
             (derived[..16].into(), std::array::from_fn(|index| derived[16 + index]));
         PinnedBundle::of(v1::InferenceBundle { salt, model: Some(model), parts: Vec::new() }, vault)
+            .map(|pinned| pinned.encrypted(encryption))
     }
 
     /// Reads the record and the samples that await their submission. A record that cannot be read is an
     /// error, because starting without it would grant the budget again.
-    pub(crate) fn load(&self) -> Result<(FleetRecord, Vec<Sample>)> {
+    pub(crate) fn load(&self, mask: &HashMask) -> Result<(FleetRecord, Vec<Sample>)> {
         let (record, directory) =
             (self.directory.read_json(RECORD).map_err(failed)?, self.directory.child(SAMPLES));
         let mut samples = Vec::new();
         for name in directory.recover().map_err(failed)? {
-            match directory.read(&name).map_err(failed)?.as_deref().and_then(decode) {
+            match directory
+                .read(&name)
+                .map_err(failed)?
+                .as_deref()
+                .and_then(|bytes| decode(bytes, mask))
+            {
                 Some(sample) => samples.push(sample),
                 None => directory.remove(&name).map_err(failed)?,
             }
@@ -212,11 +234,11 @@ fn name_of(sample: &Sample) -> String {
 }
 
 /// Reads a sample, unless a power loss has damaged it. False evidence would count against the buyer.
-fn decode(mut bytes: &[u8]) -> Option<Sample> {
+fn decode(mut bytes: &[u8], mask: &HashMask) -> Option<Sample> {
     let length = prost::decode_length_delimiter(&mut bytes).ok()?;
     let (command, evidence) = bytes.split_at_checked(length)?;
     let command: v1::SampleAnswer = bounded::decode(command).ok()?;
-    (command.commitment.as_ref()?.evidence == sha256(&[evidence]))
+    (command.commitment.as_ref()?.evidence == mask.apply(sha256(&[evidence])))
         .then(|| Sample { command, evidence: evidence.into() })
 }
 

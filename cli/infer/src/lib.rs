@@ -25,6 +25,7 @@ mod batch;
 mod budget;
 mod challenge;
 mod checking;
+mod encryption;
 mod fleet;
 mod fleet_plan;
 mod fleet_store;

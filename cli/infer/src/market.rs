@@ -3,6 +3,7 @@
 
 use futures::future::LocalBoxFuture;
 use matrixai_answers::PinnedModel;
+use matrixai_client::encryption::{ModelEncryption, TrustOptions};
 use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
@@ -72,6 +73,10 @@ pub struct MarketTerms {
     pub listing: Option<CatalogListing>,
     /// A condition on the workers of all machines, including the verifiers, or an empty text.
     pub worker_condition: &'static str,
+    /// The owners for whose machines the jobs are encrypted.
+    pub trust: TrustOptions,
+    /// Those owners' verified form and the jobs' key, which [`Self::admit_trust`] sets.
+    pub encryption: Option<ModelEncryption>,
 }
 
 impl MarketTerms {
@@ -90,6 +95,11 @@ impl MarketTerms {
         let Some(name) = Pretrained::base_listing(model, adapter, &reader) else {
             return Ok(reader);
         };
+        if self.trust.encrypts() {
+            return Err(Error::usage(
+                "--trust cannot be combined with a listing that is sold by use, because only its seller's machines may read it",
+            ));
+        }
         if self.stages.replace(1).is_some_and(|stages| stages > 1) {
             return Err(Error::usage("a model that is sold by use cannot be split into stages"));
         }
@@ -121,6 +131,8 @@ pub struct PinnedBundle {
     pub(crate) bundle: v1::InferenceBundle,
     pub model: Arc<PinnedModel>,
     pub(crate) vault: [u8; 16],
+    /// The key of the jobs, if they are encrypted. Its fingerprint is the vault.
+    pub(crate) encryption: Option<ModelEncryption>,
 }
 
 impl PinnedBundle {
@@ -135,7 +147,7 @@ impl PinnedBundle {
 
     pub(crate) fn of(bundle: v1::InferenceBundle, vault: [u8; 16]) -> Result<Self> {
         let model = PinnedModel::of(&bundle).map_err(|error| Error::usage(error.to_string()))?;
-        Ok(Self { bundle, model: Arc::new(model), vault })
+        Ok(Self { bundle, model: Arc::new(model), vault, encryption: None })
     }
 
     /// Divides the model into pieces unless it has them, which changes its key.
@@ -146,7 +158,7 @@ impl PinnedBundle {
         if self.model.pieces.is_empty() {
             let mut bundle = self.bundle.clone();
             bundle.model.get_or_insert_default().pieces = source.pieces()?;
-            *self = Self::of(bundle, self.vault)?;
+            *self = Self { encryption: self.encryption.take(), ..Self::of(bundle, self.vault)? };
         }
         Ok(())
     }
@@ -156,12 +168,12 @@ impl PinnedBundle {
     /// # Errors
     /// Fails if an upload fails.
     pub async fn upload(&self, buyer: &Buyer, source: &InferenceSource) -> Result<()> {
-        let sender = (&buyer.client, &*buyer.signer);
+        let sender = (&self.client(buyer), &*buyer.signer);
         source.upload(sender, Readers::Vault(self.vault), &self.model.pieces).await
     }
 
     pub(crate) async fn store(&self, buyer: &Buyer, bytes: &[u8]) -> Result<Hash> {
-        buyer.client.upload(&buyer.signer, bytes, Readers::Vault(self.vault)).await
+        self.client(buyer).upload(&buyer.signer, bytes, Readers::Vault(self.vault)).await
     }
 
     /// Uploads the bundle with these parts, and returns the command that submits its job.
@@ -321,10 +333,6 @@ impl Buyer {
         Ok(all)
     }
 
-    pub(crate) async fn submit(&self, job: v1::SubmitArray) -> Result<Vec<u8>> {
-        self.client.submit_one(&self.signer, Kind::SubmitArray(Box::new(job))).await
-    }
-
     /// Ends a job and its rentals, unless it has ended already.
     pub(crate) async fn cancel(&self, job: &[u8]) -> Result<()> {
         match self
@@ -354,7 +362,8 @@ impl Buyer {
     pub(crate) async fn bundle_of(&self, job: &v1::Job) -> Result<Vec<u8>> {
         let custody =
             job.array.as_ref().and_then(|array| array.custody.clone()).unwrap_or_default();
-        self.client.download(&custody.bundle).await
+        let (client, _) = self.client.open_model_job(job).await?;
+        client.download(&client.mask().removed(custody.bundle)).await
     }
 
     /// Returns the agreements of the account's jobs, including closed ones, by job.

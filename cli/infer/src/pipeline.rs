@@ -13,6 +13,7 @@ use matrixai_answers::{
     evidence::EvidenceWriter,
     hashes::sealed_leaf,
 };
+use matrixai_client::encryption::HashMask;
 use matrixai_kernels::exact::PAGE_TOKENS;
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_protocol::{Hash, Sha256, blocks::is_signed, verification::AnswerCommitment};
@@ -64,6 +65,8 @@ pub(crate) struct StageMachine {
     pub(crate) id: [u8; 20],
     pub(crate) key: [u8; 32],
     pub(crate) layers: Range<u32>,
+    /// The mask on the hash of the evidence, if the job is encrypted.
+    pub(crate) mask: HashMask,
 }
 
 impl StageMachine {
@@ -77,6 +80,7 @@ impl StageMachine {
         (seal, signature): (Vec<u8>, Vec<u8>),
     ) -> Result<(v1::StageReceipt, Option<Sample>), &'static str> {
         let (evidence, bytes) = writer.finish(&self.layers, request, given, &mut answer);
+        let evidence = self.mask.apply(evidence);
         let sealed = v1::SealedAnswer { answer: Some(answer), seal };
         let root = sealed_leaf(&model.key, 0, &sealed).ok_or(FALSE_RECEIPT)?;
         let commitment = AnswerCommitment { prover: self.id, first: 0, count: 1, root, evidence };

@@ -3,6 +3,7 @@
 
 use crate::market::PinnedBundle;
 use matrixai_answers::hashes::{committed_tree, sealed_leaf};
+use matrixai_client::encryption::HashMask;
 use matrixai_client::{
     Result,
     format::{count, short_id},
@@ -22,8 +23,8 @@ const JOBS: &str = "proof/jobs";
 /// The name of a job's bundle in its directory.
 pub(crate) const BUNDLE: &str = "bundle.pb";
 
-/// Each job's record, and the id of the cluster whose coordinators have signed it.
-pub(crate) type Records = BTreeMap<Vec<u8>, (v1::InferenceRecord, Hash)>;
+/// Each job's record, the id of the cluster whose coordinators have signed it, and the mask on its hashes.
+pub(crate) type Records = BTreeMap<Vec<u8>, (v1::InferenceRecord, Hash, HashMask)>;
 
 /// Returns the directory of a job's bundle and signed record.
 pub(crate) fn job_directory(directory: &Path, job: &[u8]) -> PathBuf {
@@ -60,7 +61,7 @@ pub(crate) fn read(
             .map_err(|error| unproven(error.message()))?;
         let bundle = bounded::decode::<v1::InferenceBundle>(&bytes)
             .ok()
-            .filter(|_| record.bundle == sha256(&[&bytes]));
+            .filter(|_| record.bundle == signed.mask.apply(sha256(&[&bytes])));
         let is_own = bundle
             .is_some_and(|of| v1::InferenceBundle { parts: Vec::new(), ..of } == pinned.bundle);
         if !is_own
@@ -72,7 +73,7 @@ pub(crate) fn read(
                 short_id(job)
             )));
         }
-        records.insert(job.clone(), (record, signed.cluster_id()));
+        records.insert(job.clone(), (record, signed.cluster_id(), signed.mask));
     }
     found.job = records.keys().next().filter(|_| records.len() == 1).map(hex::encode);
     found.confirmed.extend(signers.map(|signers| finding("signatures", signers)));
@@ -89,9 +90,9 @@ pub(crate) fn check_commitments(
     found: &mut Verification,
 ) -> Result<()> {
     let mut reported = BTreeMap::new();
-    let summaries = || records.values().flat_map(|(record, _)| &record.summary);
+    let summaries = || records.values().flat_map(|(record, ..)| &record.summary);
     for stage in receipts.iter().copied() {
-        let Some((record, cluster)) = records.get(&stage.job) else { continue };
+        let Some((record, cluster, _)) = records.get(&stage.job) else { continue };
         let machine = short_id(&stage.machine);
         if summaries()
             .any(|of| of.rejected.contains(&stage.machine) || of.disputed.contains(&stage.machine))
@@ -104,7 +105,7 @@ pub(crate) fn check_commitments(
             return Err(unproven(format!("machine {machine} has not signed one of its {noun}s")));
         }
     }
-    for (job, (record, _)) in records {
+    for (job, (record, ..)) in records {
         for report in &record.reports {
             let commitment = AnswerCommitment::try_from(report).map_err(unproven)?;
             let tasks = commitment.first..commitment.first.saturating_add(commitment.count);

@@ -155,9 +155,13 @@ impl<'a> BatchRun<'a> {
         if !job.reason.is_empty() {
             (self.buyer.notify)(&format!("Job {} has ended. {}", short_id(&job.id), job.reason));
         }
-        SignedRecord::collect(&self.buyer.client, &job.id, RecordKind::Inference)
-            .await?
-            .write(&directory)?;
+        SignedRecord::collect(
+            &self.buyer.client.open_model_job(&job).await?.0,
+            &job.id,
+            RecordKind::Inference,
+        )
+        .await?
+        .write(&directory)?;
         // The bundle comes last, because it marks the job as concluded.
         let bundle = self.buyer.bundle_of(&job).await?;
         replace(&directory.join(BUNDLE), &bundle).map(drop).map_err(|error| batch.failed(error))
@@ -175,9 +179,7 @@ impl<'a> BatchRun<'a> {
         source: &InferenceSource,
         plan: &Plan,
     ) -> Result<Vec<u8>> {
-        batch.save()?;
-        self.terms.save_queries(batch)?;
-        batch.pinned.upload(self.buyer, source).await?;
+        self.upload(batch, source).await?;
         let rent = plan.budget.saturating_sub(plan.royalty_limit);
         let job = array_job::submit(self.buyer, batch, self.terms, plan, rent).await?;
         self.submitted.push(job.clone());
@@ -240,6 +242,19 @@ impl<'a> BatchRun<'a> {
             .named("machines_failed"))
     }
 
+    async fn upload(&self, batch: &mut Batch, source: &InferenceSource) -> Result<()> {
+        if (self.terms.trust.encrypts() || batch.trust().is_some())
+            && batch.pinned.encryption.is_none()
+        {
+            return Err(Error::usage(
+                "an encrypted batch needs `Batch::admit_trust` before its first job",
+            ));
+        }
+        batch.save()?;
+        self.terms.save_queries(batch)?;
+        batch.pinned.upload(self.buyer, source).await
+    }
+
     async fn run_stages(
         &mut self,
         batch: &mut Batch,
@@ -247,9 +262,7 @@ impl<'a> BatchRun<'a> {
         plan: &Plan,
         progress: &dyn Fn(&Batch),
     ) -> Result<()> {
-        batch.save()?;
-        self.terms.save_queries(batch)?;
-        batch.pinned.upload(self.buyer, source).await?;
+        self.upload(batch, source).await?;
         let settings = RouterSettings {
             batch: STAGE_BATCH,
             replicas_min: 0,

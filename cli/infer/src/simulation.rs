@@ -133,7 +133,7 @@ impl World {
                 let key = self.key.public_key().as_ref().try_into().unwrap();
                 return Some(RoutingEvent::Provided(
                     slot,
-                    StageMachine { job, id: job, key, layers },
+                    StageMachine { job, id: job, key, layers, mask: Default::default() },
                 ));
             }
             RoutingAction::Release(job, _) => {

@@ -218,7 +218,8 @@ pub async fn save_training_records(client: &Client, directory: &Path) -> Result<
     for job in &jobs {
         wait_until_closed(client, job).await?;
         let target = job_directory(directory, job);
-        SignedRecord::collect(client, job, RecordKind::Inference).await?.write(&target)?;
+        let (client, _) = client.open_model_job(&client.job(job).await?).await?;
+        SignedRecord::collect(&client, job, RecordKind::Inference).await?.write(&target)?;
         replace(&target.join(BUNDLE), &bundle).map_err(|error| write_error(directory, error))?;
     }
     Ok(jobs.into_iter().collect())

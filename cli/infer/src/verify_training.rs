@@ -218,7 +218,7 @@ impl<'a> SignedPasses<'a> {
         let hint = "; `matrixai proof make DIRECTORY` downloads it";
         let records = records::read((directory, hint), pinned, &receipts, anchor, found)?;
         records::check_commitments(&pinned.model.key, &receipts, &records, "result", found)?;
-        let cluster = records.values().next().map_or([0; 32], |(_, cluster)| *cluster);
+        let cluster = records.values().next().map_or([0; 32], |(_, cluster, _)| *cluster);
         Ok(Self { model: &pinned.model, cluster, records, layers, passes })
     }
 
@@ -303,13 +303,14 @@ impl<'a> SignedPasses<'a> {
         batch: &'b [(Sequence, Option<ExamplePlace>)],
     ) -> Result<TrainingPass<'b>> {
         let stage = |(receipt, layers): (&v1::StageReceipt, &Range<u32>)| {
-            let (record, _) = self.records.get(&receipt.job)?;
+            let (record, _, mask) = self.records.get(&receipt.job)?;
             let recorded = record.machines.iter().find(|machine| machine.id == receipt.machine)?;
             let machine = StageMachine {
                 job: receipt.job[..].try_into().ok()?,
                 id: recorded.id[..].try_into().ok()?,
                 key: recorded.key[..].try_into().ok()?,
                 layers: layers.clone(),
+                mask: mask.clone(),
             };
             let adapter = trainer.stage_adapter(layers.start as usize..layers.end as usize).ok()?;
             Some((machine, adapter, false))

@@ -17,6 +17,13 @@ pub(crate) struct LoginArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
+    /// Encrypt the current context's new jobs by default, as --trust does.
+    Trust {
+        /// `self`, full account ids or public keys, separated by commas; `none` removes the default.
+        #[arg(value_name = "OWNER", value_delimiter = ',', required = true)]
+        owners: Vec<String>,
+    },
+
     /// List the contexts that `login` has stored.
     List,
     /// Make a context the current one.

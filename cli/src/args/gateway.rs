@@ -104,6 +104,8 @@ pub(crate) struct GatewayMarketArgs {
     /// requests. 'true' allows any machine.
     #[arg(long, value_name = "QUERY", conflicts_with = "own_machines", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) verifiers: Option<String>,
+    #[command(flatten)]
+    pub(crate) encryption: super::trust::TrustArgs,
     /// Dry run: show the plan without adding the model.
     #[arg(long)]
     pub(crate) plan: bool,

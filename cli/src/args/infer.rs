@@ -86,6 +86,8 @@ pub(crate) struct ModelMarketArgs {
     /// job's data. 'true' allows any machine.
     #[arg(long, value_name = "QUERY", conflicts_with = "own_machines", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) verifiers: Option<String>,
+    #[command(flatten)]
+    pub(crate) encryption: super::trust::TrustArgs,
     /// Use the machines that you own, borrow or rent already, and rent none. Their answers are not
     /// checked.
     #[arg(long, conflicts_with = "budget")]

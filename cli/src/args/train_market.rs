@@ -36,6 +36,8 @@ pub(crate) struct MarketOptions {
     /// job's data. 'true' allows any machine.
     #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) verifiers: Option<String>,
+    #[command(flatten)]
+    pub(crate) encryption: super::trust::TrustArgs,
     /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by
     /// default chosen from their speed and bandwidth. This and the --outer options imply --sync
     /// rounds.
@@ -85,6 +87,8 @@ impl MarketOptions {
             link_mbit: self.link,
             outer_rate: self.outer_rate,
             outer_momentum: self.outer_momentum,
+            trust: self.encryption.trust.clone(),
+            disclose: self.encryption.disclose,
         }
     }
 }

@@ -182,6 +182,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         output::json(&value);
     }
     matrixai_views::unsaved_volumes_text(&job).inspect(|text| output::note(text));
+    matrixai_views::undisclosed_disputes_text(&job).inspect(|text| output::note(text));
     let unchecked = checked.err().map(|error| error.message_with_hint());
     if let Some(reason) = describe_failure(&job, failed.as_ref()).or(unchecked) {
         output::note(&format!("matrixai: {reason}"));

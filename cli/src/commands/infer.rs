@@ -26,10 +26,17 @@ pub(crate) use report::describe;
 pub(crate) const JOB_NAME: &str = "infer";
 
 pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
-    let mut terms = args.market.terms(JOB_NAME, args.machines)?.continuing(&args.out)?;
+    let mut terms = args
+        .market
+        .terms(&context.default_trust, JOB_NAME, args.machines)?
+        .continuing(&args.out)?;
     let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
     let mut reader = reader_for(context, &mut terms, given).await?;
     let (mut batch, source) = open(args, &reader)?;
+    // A batch keeps the owners with which it was begun, whatever the context's default is now.
+    if is_batch_directory(&args.out) && args.market.encryption.trust.is_empty() {
+        terms.trust = batch.trust().cloned().unwrap_or_default();
+    }
     if source.is_none() && !args.here && !only_collects(args) && !batch.missing().is_empty() {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);
         reader = reader_for(context, &mut terms, Some(model)).await?;
@@ -58,6 +65,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         (until_interrupted(answer_here(&mut batch, processor, &progress)).await, None)
     } else {
         let buyer = market::buyer(context).await?;
+        // Collecting answers needs no machine, so it also works when the trusted owners have none left.
+        if !only_collects(args) && !batch.missing().is_empty() {
+            batch.admit_trust(&buyer, &mut terms).await?;
+        }
         let mut run = BatchRun::new(&buyer, &terms);
         let work = async {
             let mut may_order = true;
@@ -131,7 +142,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
 
 /// Whether the options ask for answers, by naming the requests or the means to pay for them.
 fn names_an_order(args: &InferArgs) -> bool {
-    args.input.is_some() || args.market.budget.is_some() || args.market.own_machines
+    args.input.is_some()
+        || args.market.budget.is_some()
+        || args.market.own_machines
+        || !args.market.encryption.trust.is_empty()
 }
 
 /// Whether the command only writes the answers that a batch has so far.

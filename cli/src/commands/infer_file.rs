@@ -50,7 +50,16 @@ fn arguments(InferenceFile { inference, order }: InferenceFile) -> InferArgs {
         tokens_max,
         temperature,
     } = inference;
-    let InferenceOrder { budget, machines, stages, query, verifiers, own_machines } = order;
+    let InferenceOrder {
+        budget,
+        machines,
+        stages,
+        query,
+        verifiers,
+        own_machines,
+        trust,
+        disclose,
+    } = order;
     InferArgs {
         model: Some(model),
         revision,
@@ -71,6 +80,7 @@ fn arguments(InferenceFile { inference, order }: InferenceFile) -> InferArgs {
             query,
             verifiers,
             own_machines,
+            encryption: crate::args::TrustArgs { trust, disclose },
             plan: false,
             yes: false,
         },

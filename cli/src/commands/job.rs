@@ -17,7 +17,7 @@ use crate::{
 };
 use matrixai_client::{
     Client, Error, ErrorKind, JobState, Result,
-    array::{is_array_job_file, read_job_file, refuse_model_job},
+    array::{is_array_job_file, read_job_file_trusting, refuse_model_job},
     ask,
     format::short_id,
     ids::IdKind,
@@ -26,7 +26,7 @@ use matrixai_client::{
     rpc::refusal,
     training::{
         language::{LanguageFile, output_directory},
-        table::{MarketSnapshot, TableJob},
+        table::MarketSnapshot,
     },
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -74,7 +74,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             }
             let text = job_file_text(context, &file).await?;
             if is_array_job_file(&text) {
-                let mut arrays = read_job_file(&file, &text, &crate::terminal::observer())?;
+                let mut arrays = read_job_file_trusting(
+                    &file,
+                    &text,
+                    &context.default_trust,
+                    &crate::terminal::observer(),
+                )?;
                 if let Some(query) = query {
                     arrays.iter_mut().for_each(|array| array.set_query(&query));
                 }
@@ -97,13 +102,14 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 let submission = Submission { detach: !wait, yes, ..Submission::default() };
                 return training::run(context, &file, submission).await;
             }
-            let mut job = TableJob::from_job_file(&file, &text, &inputs::reader())?;
+            let mut job = super::train::table_job(context, &file, &text)?;
             if let Some(query) = query {
                 job.order.query = query;
             }
             job.verifiers = verifiers.or(job.verifiers);
             job.summary().iter().for_each(|summary| output::note(summary));
             let (client, signer) = (context.client().await?, context.signer()?);
+            job.resolve_trust(&client, &signer).await?;
             if job.verifier_query().is_restricted()
                 && let Some(market) = MarketSnapshot::for_job(&client, &signer, &job).await?
             {
@@ -135,6 +141,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 } else {
                     details
                 };
+                views::undisclosed_disputes_text(&job).inspect(|text| output::note(text));
                 let text = || format!("{}\n{details}", array_progress(&job));
                 output::show(context.format, &views::array(&job), text);
                 return Ok(());
@@ -362,10 +369,10 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
         refuse_model_job(array, "its answers are checked with the proof of inference")?;
         return spot_check::verify(context, &job, sample).await;
     }
-    if is_language(&job) {
+    if is_language(&job) || job.trust.is_some() {
         let make = format!("matrixai proof make FOLDER --job {}", short_id(&job.id));
         return Err(Error::usage(format!(
-            "check a language model with `{make}`, then `matrixai proof verify FOLDER`"
+            "check a language model or an encrypted training with `{make}`, then `matrixai proof verify FOLDER`"
         )));
     }
     let data = client.download(&job.spec.clone().unwrap_or_default().dataset).await?;

@@ -13,7 +13,7 @@ use serde_json::json;
 /// Implements `job share JOB ACCOUNT`.
 pub(super) async fn share(context: &CliContext, job: &str, reader: &str, ends: bool) -> Result<()> {
     let (client, job) = (context.client().await?, context.resolve_id(IdKind::Job, job).await?);
-    if !ends && client.job(&job).await?.array.is_some_and(|array| array.trust.is_some()) {
+    if !ends && client.job(&job).await?.encryption().is_some() {
         client.share_encrypted_job(&context.signer()?, &job, &reader.parse()?).await?;
         output::show(context.format, &json!({ "result": "done", "id": "" }), || {
             format!("account {reader:.10} has the job's key, and can read the job")

@@ -72,7 +72,8 @@ pub(crate) async fn run(
         None => keys::read_or_create(&store.key_path(&name))?,
     };
     let (account, is_open) = open_account(&client.with_reader(&signer), &signer).await?;
-    store.save(&name, &ContextRecord { cluster: cluster.clone(), cluster_id, authority })?;
+    let trust = store.find(&name).ok().flatten().map(|former| former.trust).unwrap_or_default();
+    store.save(&name, &ContextRecord { cluster: cluster.clone(), cluster_id, authority, trust })?;
     store.set_current(&name)?;
 
     let (account, key) = (hex::encode(account), store.key_path(&name));

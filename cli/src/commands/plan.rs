@@ -5,17 +5,17 @@ use super::{
     progress::{distrusted_machines, progress},
     workspace,
 };
-use crate::{inputs, output, result};
+use crate::{output, result};
 use matrixai_client::{
     Client, JobState, Result,
     array::{
         ArrayForecast, DurationEstimate, MARKET_PRICE, RentalForecast, is_array_job_file,
-        read_job_file,
+        read_job_file_trusting,
     },
     format::short_id,
     ids::IdKind,
     money::{mai, wire_mai},
-    training::table::TableJob,
+    
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
@@ -149,10 +149,11 @@ pub(super) async fn running(context: &CliContext, client: &Client, job: Vec<u8>)
 /// Implements `job plan FILE`.
 pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Result<()> {
     if !is_array_job_file(text) {
-        let job = TableJob::from_job_file(file, text, &inputs::reader())?;
+        let job = super::train::table_job(context, file, text)?;
         return super::train::plan_job(context, &job).await;
     }
-    let arrays = read_job_file(file, text, &crate::terminal::observer())?;
+    let arrays =
+        read_job_file_trusting(file, text, &context.default_trust, &crate::terminal::observer())?;
     let (client, signer) = (context.client().await?, context.signer()?);
     let (mut values, mut rows, mut notes): (Vec<Value>, Vec<Vec<String>>, Vec<String>) =
         Default::default();

@@ -105,7 +105,7 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
             "the save in --from is not encrypted, so a workspace with --trust cannot continue it",
         )
         .with_hint(": download it with `matrixai fetch`, and send it with --input")),
-        _ => args.trust.clone(),
+        _ => context.trust(&args.trust, false),
     };
     if let Some(dropped) = earlier
         .iter()

@@ -26,9 +26,10 @@ pub(super) enum Attachment {
 /// Builds the array job that the options of `run` describe.
 pub(super) async fn prepare(
     context: &CliContext,
-    args: RunArgs,
+    mut args: RunArgs,
     attachment: Attachment,
 ) -> Result<PreparedArray> {
+    args.trust = context.trust(&args.trust, args.public);
     let does_something = args.each_line.is_some()
         || args.from_json.is_some()
         || args.image.is_some()

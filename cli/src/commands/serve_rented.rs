@@ -63,8 +63,12 @@ async fn start(
     args: &ServeArgs,
 ) -> Result<Option<(Buyer, Router, ServedModels)>> {
     let (buyer, options) = (market::buyer(context).await?, args.served.options());
-    let mut model =
-        RentedModel::open(&buyer, args.market.terms(JOB_NAME, Some(1))?, &options).await?;
+    let mut model = RentedModel::open(
+        &buyer,
+        args.market.terms(&context.default_trust, JOB_NAME, Some(1))?,
+        &options,
+    )
+    .await?;
     let (plan, pinned) = model.plan(&buyer).await?;
     model.terms.keep_current_workers(&plan);
     let name =

@@ -145,7 +145,7 @@ pub(super) async fn renew_urls(context: &CliContext, job: &str) -> Result<()> {
 
 /// Keeps the bucket URLs of one of the signer's jobs valid, and gives its key to new machines, for as long as this
 /// process runs.
-pub(super) fn renew_in_background(
+pub(crate) fn renew_in_background(
     client: &Client,
     signer: matrixai_proto::envelope::Signer,
     id: &[u8],

@@ -2,7 +2,7 @@
 
 mod table;
 
-pub(super) use table::plan_job;
+pub(super) use table::{plan_job, table_job};
 
 use super::CliContext;
 use crate::{

@@ -6,6 +6,7 @@ use crate::{
     commands::{CliContext, progress},
     confirm, inputs, output, proof, result,
 };
+use matrixai_client::training::RentalOptions;
 use matrixai_client::{
     Client, Error, JobState, Result,
     format::short_id,
@@ -59,8 +60,18 @@ pub(crate) async fn run(
     file: &LanguageFile,
     submission: Submission<'_>,
 ) -> Result<()> {
+    let given = file;
+    let order = RentalOptions {
+        trust: context.trust(&file.order.trust, file.public),
+        ..file.order.clone()
+    };
+    let file = &LanguageFile { order, ..given.clone() };
     let (model, adapter) = (file.language.model.as_deref(), file.language.adapter.as_deref());
-    if Pretrained::base_listing(model, adapter, &inputs::reader()).is_some() {
+    if file.order.trust_options().is_only_self()
+        || Pretrained::base_listing(model, adapter, &inputs::reader()).is_some()
+    {
+        // `run_attached` applies the default itself, and would take an empty list for none given.
+        let file = if file.order.trust.is_empty() { given } else { file };
         return run_attached(context, file, None, submission).await;
     }
     // Connect first, so that a connection error appears before a download that may take minutes.
@@ -121,7 +132,7 @@ async fn run_attached(
     submission: Submission<'_>,
 ) -> Result<()> {
     if submission.detach && !submission.plan_only {
-        return Err(Error::usage("training a model that is sold by use needs this process")
+        return Err(Error::usage("a training in stages, on your own machines or of a model that is sold by use needs this process")
             .with_hint(": remove --detach, or add --wait to `matrixai job submit`"));
     }
     let market = ModelMarketArgs {
@@ -130,6 +141,10 @@ async fn run_attached(
         query: file.order.query.clone(),
         verifiers: file.order.verifiers.clone(),
         own_machines: false,
+        encryption: crate::args::TrustArgs {
+            trust: file.order.trust.clone(),
+            disclose: file.order.disclose,
+        },
         plan: submission.plan_only,
         yes: submission.yes,
     };
@@ -157,6 +172,9 @@ pub(crate) async fn follow_job(
          matrixai proof make {} --job {short}   # once it is done",
         directory.display()
     ));
+    if client.job(id).await?.encryption().is_some() {
+        crate::commands::storage::renew_in_background(client, context.signer()?, id);
+    }
     let job = progress::watch_progress(client, id).await?;
     save_results(context, client, &job, directory, prepared).await
 }
@@ -169,6 +187,7 @@ pub(crate) async fn save_results(
     directory: &Path,
     prepared: Option<&LanguageJob>,
 ) -> Result<()> {
+    views::undisclosed_disputes_text(job).inspect(|text| output::note(text));
     if JobState::of(job) != JobState::Settled {
         let refusal =
             Error::refused(format!("there is no model, since {}", progress::describe_end(job)));

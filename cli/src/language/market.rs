@@ -6,6 +6,7 @@ use crate::{
 };
 use futures::FutureExt as _;
 use matrixai_answers::ModelShape;
+use matrixai_client::encryption::TrustOptions;
 use matrixai_client::{
     Client, Error, Result, Signer, format, inference::InferenceSource, market::VerifierQuery, money,
 };
@@ -47,7 +48,12 @@ pub(crate) async fn buyer_with(
 
 impl ModelMarketArgs {
     /// Returns the terms for jobs with this public name.
-    pub(crate) fn terms(&self, name: &str, machines: Option<u32>) -> Result<MarketTerms> {
+    pub(crate) fn terms(
+        &self,
+        default_trust: &[String],
+        name: &str,
+        machines: Option<u32>,
+    ) -> Result<MarketTerms> {
         Ok(MarketTerms {
             name: name.to_owned(),
             budget: self.budget.as_deref().map(money::parse_mai).transpose()?,
@@ -56,6 +62,14 @@ impl ModelMarketArgs {
             machines,
             stages: self.stages,
             uses_own_machines: self.own_machines,
+            trust: TrustOptions {
+                trust: matrixai_client::encryption::trust_or_default(
+                    &self.encryption.trust,
+                    default_trust,
+                    false,
+                ),
+                disclose: self.encryption.disclose,
+            },
             ..MarketTerms::default()
         })
     }
@@ -84,10 +98,13 @@ impl ModelMarketArgs {
         lines.extend(
             plan.describe(&pinned.model).into_iter().map(|(label, text)| line(label, &text)),
         );
+        lines.extend(pinned.readers_text().map(|text| line("Readers", &text)));
         if !self.plan {
             return confirm::announce(
                 &lines.join("\n"),
-                self.yes || self.own_machines && !plan.has_royalty(),
+                self.yes
+                    || (self.own_machines || plan.budget == 0 && pinned.readers_text().is_some())
+                        && !plan.has_royalty(),
             )
             .map(|()| true);
         }

@@ -38,6 +38,7 @@ impl RentedModel {
             return Err(Error::usage("--adapter needs --here")
                 .with_hint(": on other machines, give the adapter as --model"));
         }
+        terms.admit_trust(buyer).await?;
         let reader = terms
             .admit_listing(&buyer.client, (Some(&options.model), None), inputs::reader())
             .await?;
@@ -67,7 +68,8 @@ impl RentedModel {
     /// Plans one replica on the current market.
     pub(crate) async fn plan(&self, buyer: &Buyer) -> Result<(Plan, PinnedBundle)> {
         let mut pinned =
-            PinnedBundle::new(self.source.describe(self.context), transfer::random()?)?;
+            PinnedBundle::new(self.source.describe(self.context), transfer::random()?)?
+                .encrypted(self.terms.encryption.clone());
         if Placement::needs_stages(buyer, &self.terms, &pinned.model).await? {
             pinned.divide(&self.source)?;
         }

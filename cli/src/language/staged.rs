@@ -68,11 +68,17 @@ pub(super) async fn run(
     market: ModelMarketArgs,
     out: Option<&Path>,
 ) -> Result<()> {
-    let subject = if market.stages.is_some() { "--stages" } else { "a model that is sold by use" };
+    let subject = match market.stages {
+        Some(_) => "--stages",
+        None if file.order.trust_options().is_only_self() => "--trust self",
+        None => "a model that is sold by use",
+    };
     check_options(subject, file)?;
     let options = LanguageOptions { sync: Some(SyncMode::Step), ..file.language.clone() };
     let buyer = market::buyer(context).await?;
-    let mut terms = market.terms(file.name.as_deref().unwrap_or("train"), Some(1))?;
+    let mut terms =
+        market.terms(&context.default_trust, file.name.as_deref().unwrap_or("train"), Some(1))?;
+    terms.admit_trust(&buyer).await?;
     let base = (options.model.as_deref(), options.adapter.as_deref());
     let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
     let directory = staged_output_directory(out, &options.job_name()?)?;
@@ -139,6 +145,7 @@ async fn plan(
     let listing = terms.listing.as_ref().map(|listing| listing.reference());
     let (source, pinned) =
         block_in_place(|| pin((prepared, options), listing.as_deref(), run.language, reader))?;
+    let pinned = pinned.encrypted(terms.encryption.clone());
     let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
     let passes = PASSES_PER_TOKEN + u64::from(run.language.options.recompute);
     let workload = Workload { sequences, tokens: passes * tokens_max, tokens_max };

@@ -27,6 +27,8 @@ pub(super) struct Background {
 pub(super) struct Connector {
     cluster: Vec<String>,
     pub(super) dialer: Dialer,
+    /// The context's default of `--trust`.
+    pub(super) default_trust: Vec<String>,
     acknowledgements: Option<PathBuf>,
 }
 
@@ -72,6 +74,7 @@ impl Connector {
     pub(super) fn new(context: &CliContext) -> Self {
         Self {
             cluster: context.cluster.clone(),
+            default_trust: context.default_trust.clone(),
             dialer: context.dialer.clone(),
             acknowledgements: context.acknowledgements.clone(),
         }

@@ -42,16 +42,17 @@ pub(super) async fn buyer(connector: Connector, signer: Arc<Signer>) -> Result<B
 }
 
 /// Returns the plan of the batch that the arguments of `matrixai infer` describe.
-pub(super) async fn plan(buyer: &Buyer, arguments: Vec<String>) -> Result<JobPlan> {
+pub(super) async fn plan(buyer: &Buyer, arguments: Arguments<'_>) -> Result<JobPlan> {
     let PlannedBatch { out, batch, plan, .. } = prepare(buyer, arguments).await?;
     let mut lines = infer::describe(&batch);
     lines.extend(plan.describe(&batch.pinned().model).iter().map(|(label, of)| line(label, of)));
+    lines.extend(batch.pinned().readers_text().map(|text| line("Readers", &text)));
     lines.push(line("Answers", &format!("in {}, once the job has ended", out.display())));
     Ok(JobPlan { name: Some(JOB_NAME.to_owned()), summary: lines.join("\n") })
 }
 
 /// Submits a batch, and returns the id of its job and its directory.
-pub(super) async fn start(buyer: &Buyer, arguments: Vec<String>) -> Result<(Vec<u8>, PathBuf)> {
+pub(super) async fn start(buyer: &Buyer, arguments: Arguments<'_>) -> Result<(Vec<u8>, PathBuf)> {
     let PlannedBatch { out, mut batch, source, terms, plan } = prepare(buyer, arguments).await?;
     let job = BatchRun::new(buyer, &terms).submit(&mut batch, &source, &plan).await?;
     Ok((job, out))
@@ -65,7 +66,7 @@ pub(super) async fn collect(buyer: &Buyer, out: &Path) -> Result<()> {
     batch.write_results().and(followed).map(drop)
 }
 
-async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> {
+async fn prepare(buyer: &Buyer, (arguments, default_trust): Arguments<'_>) -> Result<PlannedBatch> {
     let parsed = InferCommand::try_parse_from(arguments);
     let reason = |error: clap::Error| error.to_string().lines().take(1).collect::<String>();
     let mut args = parsed.map_err(|error| Error::usage(reason(error)))?.args;
@@ -87,9 +88,10 @@ async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> 
     }
     // This reader never prompts, and keeps a damaged table from crashing the server.
     let reader = InputReader::new("").with_decoder(ChildDecoder);
-    let mut terms = args.market.terms(JOB_NAME, args.machines)?;
+    let mut terms = args.market.terms(default_trust, JOB_NAME, args.machines)?;
     let reader = terms.admit_listing(&buyer.client, (args.model.as_deref(), None), reader).await?;
-    let (batch, source) = infer::open(&args, &reader)?;
+    let (mut batch, source) = infer::open(&args, &reader)?;
+    batch.admit_trust(buyer, &mut terms).await?;
     let source = source.ok_or_else(|| Error::usage("the batch needs a model and an input"))?;
     terms.admit_requests(&batch);
     terms.admit_model(&source);
@@ -114,3 +116,6 @@ fn below_home(path: PathBuf) -> PathBuf {
     let below = path.strip_prefix("~").ok().zip(std::env::home_dir());
     below.map(|(below, home)| home.join(below)).unwrap_or(path)
 }
+
+/// A command line of `infer`, and the context's default of `--trust`.
+type Arguments<'a> = (Vec<String>, &'a [String]);

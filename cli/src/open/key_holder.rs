@@ -8,6 +8,7 @@ use super::{
     inference, training,
 };
 use crate::{commands::CliContext, keys};
+use matrixai_client::encryption::trust_or_default;
 use matrixai_client::{Client, Error, Result, transfer::random};
 use matrixai_infer::Buyer;
 use matrixai_pages::{
@@ -157,12 +158,14 @@ impl LocalAgent for LocalKeyHolder {
         &self.scratch
     }
 
-    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, AgentError> {
+    async fn plan_array(&self, mut request: ArrayRequest) -> Result<JobPlan, AgentError> {
+        request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
         self.with_client(async move |client, signer| arrays::plan(client, signer, request).await)
             .await
     }
 
-    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, AgentError> {
+    async fn start_array(&self, mut request: ArrayRequest) -> Result<Vec<u8>, AgentError> {
+        request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
         self.with_client(async move |client, signer| arrays::start(client, signer, request).await)
             .await
     }
@@ -199,7 +202,8 @@ impl LocalAgent for LocalKeyHolder {
         .await
     }
 
-    async fn plan_training(&self, request: TrainingRequest) -> Result<JobPlan, AgentError> {
+    async fn plan_training(&self, mut request: TrainingRequest) -> Result<JobPlan, AgentError> {
+        request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
         let (connector, signer) = (self.connector.clone(), self.signer());
         let plan = async move || {
             let client = connector.connect(signer.as_deref()).await?;
@@ -208,18 +212,21 @@ impl LocalAgent for LocalKeyHolder {
         self.background.run(plan).await
     }
 
-    async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError> {
+    async fn start_training(&self, mut request: TrainingRequest) -> Result<Vec<u8>, AgentError> {
+        request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
         self.with_client(async move |client, signer| training::start(client, signer, request).await)
             .await
     }
 
     async fn plan_inference(&self, arguments: Vec<String>) -> Result<JobPlan, AgentError> {
-        let plan = async move |buyer: &Buyer| inference::plan(buyer, arguments).await;
+        let trust = self.connector.default_trust.clone();
+        let plan = async move |buyer: &Buyer| inference::plan(buyer, (arguments, &trust)).await;
         self.with_buyer(&self.background, plan).await
     }
 
     async fn start_inference(&self, arguments: Vec<String>) -> Result<Vec<u8>, AgentError> {
-        let start = async move |buyer: &Buyer| inference::start(buyer, arguments).await;
+        let trust = self.connector.default_trust.clone();
+        let start = async move |buyer: &Buyer| inference::start(buyer, (arguments, &trust)).await;
         let (job, out) = self.with_buyer(&self.background, start).await?;
         // If collecting fails, the job's page has the command that continues it.
         let collect = async move |buyer: &Buyer| inference::collect(buyer, &out).await;

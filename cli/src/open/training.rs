@@ -105,7 +105,7 @@ async fn prepare(
     signer: Option<&Signer>,
     request: TrainingRequest,
 ) -> Result<PlannedJob> {
-    let TrainingRequest { name, directory, data, model, machines, budget, query, verifiers } =
+    let TrainingRequest { name, directory, data, model, machines, budget, query, verifiers, trust } =
         request;
     let reader = reader(directory);
     let rental = RentalOptions {
@@ -113,6 +113,7 @@ async fn prepare(
         total_limit: Some(mai(budget)),
         query,
         verifiers,
+        trust,
         ..RentalOptions::default()
     };
     match model {
@@ -124,7 +125,10 @@ async fn prepare(
                 None => None,
             };
             market.iter().for_each(|market| options.fit_to_market(market));
-            let job = Box::new(TableJob::from_options(&options, &reader)?);
+            let mut job = Box::new(TableJob::from_options(&options, &reader)?);
+            if let Some(signer) = signer {
+                job.resolve_trust(client, signer).await?;
+            }
             let market = match signer {
                 Some(signer) => MarketSnapshot::for_job(client, signer, &job).await?,
                 None => None,
@@ -142,7 +146,7 @@ async fn prepare(
             };
             let mut job =
                 Box::new(LanguageJob::prepare(&options, &reader.without_public_weights())?);
-            job.name = name.unwrap_or(job.name);
+            job.name = name.unwrap_or(rental.trust_options().default_name(job.name));
             let plan = Box::new(job.plan(client, signer, &rental).await?);
             Ok(PlannedJob::Language { job, plan })
         }

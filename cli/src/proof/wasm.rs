@@ -50,6 +50,12 @@ impl WasmReceipt<'_> {
 
     /// Downloads the receipt of a closed job, and returns the number of its finished tasks.
     pub(crate) async fn save(self, client: &Client, job: &[u8]) -> Result<usize> {
+        if client.job(job).await?.encryption().is_some() {
+            return Err(Error::refused(
+                "an encrypted program has no receipt, because nobody else could replay it",
+            )
+            .named("no_proof"));
+        }
         let signed = SignedRecord::collect(client, job, RecordKind::Inference).await?;
         let record: v1::InferenceRecord = signed.job()?;
         let earlier = SignedRecord::read(self.0, RecordKind::Inference)

@@ -119,7 +119,13 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     );
 
     // The coordinator changes the machine's assignment.
-    forger.change_leases(|lease| lease.key.as_mut().unwrap().ciphertext[40] ^= 1);
+    forger.change("Session", |message: &mut v1::CoordinatorMessage| {
+        if let Some(Told::Assignment(v1::Assignment { encryption: Some(encryption), .. })) =
+            &mut message.kind
+        {
+            encryption.key.as_mut().unwrap().ciphertext[40] ^= 1;
+        }
+    });
     fails(run, script, "the job's key was changed");
     forger.change_leases(|lease| {
         lease.program.as_mut().unwrap().lines.clone_from(&lease.custody.as_ref().unwrap().bundle)

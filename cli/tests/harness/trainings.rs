@@ -64,6 +64,7 @@ impl Trainings {
         };
         change(&mut spec, &mut order);
         let job = SubmitTraining {
+            trust: None,
             name: "a moment".into(),
             verifier_query: query.to_owned(),
             spec: Some(spec),

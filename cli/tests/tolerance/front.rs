@@ -98,7 +98,13 @@ impl Front {
                     None,
                 );
                 let (key, task) = ("array/invented".to_owned(), Some(Task::Array(task)));
-                Some(Told::Assignment(v1::Assignment { key, deadline_ms: 0, now_ms, task }))
+                Some(Told::Assignment(v1::Assignment {
+                    key,
+                    deadline_ms: 0,
+                    now_ms,
+                    task,
+                    encryption: None,
+                }))
             }
             Some(Told::StreamOffer(mut offer)) => {
                 let claim = offer.claim.get_or_insert_default();

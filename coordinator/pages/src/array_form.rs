@@ -46,12 +46,7 @@ pub(crate) fn request(
     }
     let (verify, tolerance) = verification_form::terms(form)?;
     let outputs = form.text("keep").split(',').map(str::trim).filter(|path| !path.is_empty());
-    let trust: Vec<String> = form
-        .text("trust")
-        .split([',', ' '])
-        .filter(|owner| !owner.is_empty())
-        .map(str::to_owned)
-        .collect();
+    let trust = crate::verification_form::trusted_owners(form);
     Ok(ArrayRequest {
         name: text("name")
             .or_else(|| script(&command).filter(|_| wasm.is_none() && trust.is_empty()))

@@ -187,6 +187,8 @@ pub struct TrainingRequest {
     pub query: Option<String>,
     /// The query that each verifier must match, instead of `query`.
     pub verifiers: Option<String>,
+    /// The owners for whose machines the job is encrypted.
+    pub trust: Vec<String>,
 }
 
 /// The kind of model that a [`TrainingRequest`] trains, with its settings.

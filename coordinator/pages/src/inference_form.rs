@@ -6,7 +6,7 @@ use crate::{
     form::Form,
     html::{Html, html},
     problem::{PageError, Result},
-    verification_form::verifiers_field,
+    verification_form::{trust_field, trusted_owners, verifiers_field},
     widgets::{self, input},
 };
 use matrixai_protocol::money;
@@ -35,6 +35,7 @@ pub(crate) fn fields(model: &str, budget: &str, any_machine: bool) -> Html {
         note(&"These two settings apply to prompts. The requests in a .jsonl file have their own."),
         if any_machine { machines } else { Html::default() },
         verifiers_field(""),
+        trust_field(("trust", "")),
     ]);
     stack([
         input(
@@ -76,6 +77,7 @@ pub(crate) fn arguments(form: &Form) -> Result<Vec<String>> {
         ("budget", Some(money::exact(form.amount("budget")?))),
         ("where", query),
         ("verifiers", text("verifiers")),
+        ("trust", Some(trusted_owners(form).join(",")).filter(|owners| !owners.is_empty())),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));

@@ -45,6 +45,7 @@ pub(crate) fn request(
         budget,
         query,
         verifiers: text("verifiers"),
+        trust: crate::verification_form::trusted_owners(form),
     })
 }
 
@@ -64,6 +65,7 @@ pub(crate) fn arguments(request: TrainingRequest) -> Vec<String> {
         ("total", Some(money::exact(request.budget))),
         ("where", request.query),
         ("verifiers", request.verifiers),
+        ("trust", Some(request.trust.join(",")).filter(|owners| !owners.is_empty())),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));

@@ -45,6 +45,24 @@ pub(crate) fn verifiers_field(query: &str) -> Html {
     )
 }
 
+/// Renders the input for the owners that an encrypted job trusts.
+pub(crate) fn trust_field(value: (&str, &str)) -> Html {
+    input(
+        "Trusted owners, to encrypt the job (self, or full account ids)",
+        value,
+        "spellcheck=\"false\"",
+    )
+}
+
+/// Reads the owners of [`trust_field`].
+pub(crate) fn trusted_owners(form: &Form) -> Vec<String> {
+    form.text("trust")
+        .split([',', ' '])
+        .filter(|owner| !owner.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Renders the input for the tolerance of the comparison.
 pub(crate) fn tolerance_field(values: &Form) -> Html {
     input(

@@ -202,7 +202,10 @@ impl Connection {
             CompletedStep { signature: summed.signature.clone(), ..(&summed.record).into() };
         send(outbound, Outgoing::Completed(completed)).await?;
         for (index, block) in summed.total.iter().enumerate() {
-            let data = if let Some(data) = block.cached() {
+            let data = if summed.senders.get(index / self.workspace.blocks()) == Some(&self.id) {
+                // An empty block tells the member to use its own copy.
+                Vec::new()
+            } else if let Some(data) = block.cached() {
                 data
             } else {
                 let block = Arc::clone(block);
@@ -265,14 +268,19 @@ impl Reader {
                 return Ok(None);
             }
             let total = total.finish(workspace, workspace.batch as usize, &record.total)?;
-            return Ok(Some(Report::Restored(SummedStep { record, total, signature })));
+            return Ok(Some(Report::Restored(SummedStep {
+                record,
+                total,
+                signature,
+                senders: Vec::new(),
+            })));
         }
         let generation = block.generation;
         if !self.connection.is_current(block.step, generation) {
             return Ok(None);
         }
         self.share.take_if(|(of, _)| *of != generation);
-        let begin = || (generation, Assembly::new(workspace, workspace.storage.spill_file()));
+        let begin = || (generation, Assembly::new(workspace, 1, workspace.storage.spill_file()));
         self.share.get_or_insert_with(begin).1.add(workspace, block).await?;
         Ok(Some(Report::Block(generation)))
     }
@@ -304,8 +312,12 @@ impl Reader {
         }
         let record = StepRecord::try_from(record).ok().filter(|of| of.is_valid(workspace.batch));
         let record = record.ok_or_else(|| Status::invalid_argument("the record is malformed"))?;
-        self.restoring =
-            Some((record, signature, Assembly::new(workspace, Arc::clone(&self.restored_spill))));
+        let total = Assembly::new(
+            workspace,
+            workspace.gradients_in(&record),
+            Arc::clone(&self.restored_spill),
+        );
+        self.restoring = Some((record, signature, total));
         Ok(())
     }
 }

@@ -9,7 +9,12 @@ use matrixai_gradients::{
     BLOCK_BYTES_MAX, block_count, block_range, gradient_hash, summing::BlockAdder,
 };
 use matrixai_proto::v1::GradientBlock;
-use matrixai_protocol::{Hash, spec::TrainingSpec, steps::gradient_limit};
+use matrixai_protocol::{
+    Hash,
+    encryption::TAG_BYTES,
+    steps::{StepRecord, gradient_limit},
+};
+use matrixai_state::steps::StepJob;
 use std::{
     io,
     sync::{Arc, Mutex},
@@ -37,6 +42,8 @@ pub(super) struct CodingPool {
 pub(super) struct Workspace {
     values: usize,
     pub(super) batch: u32,
+    /// Whether the shares are encrypted. A step's total then consists of its shares, one after the other.
+    pub(super) is_encrypted: bool,
     pool: Arc<CodingPool>,
     pub(super) storage: Storage,
     pub(super) metrics: Arc<Metrics>,
@@ -62,13 +69,13 @@ impl Default for CodingPool {
 
 impl Workspace {
     pub(super) fn new(
-        spec: &TrainingSpec,
+        StepJob { spec, is_encrypted, .. }: &StepJob,
         pool: Arc<CodingPool>,
         storage: Storage,
         metrics: Arc<Metrics>,
     ) -> Self {
         let values = spec.language().map_or(0, |language| language.trainable_parameters() as usize);
-        Self { values, batch: spec.batch, pool, storage, metrics }
+        Self { values, batch: spec.batch, is_encrypted: *is_encrypted, pool, storage, metrics }
     }
 
     /// Runs `work` on a blocking thread, once one of the pool's is free.
@@ -112,6 +119,16 @@ impl Workspace {
         Ok((total, gradient_hash(&hashes)))
     }
 
+    /// Returns the number of gradients in a step's total.
+    pub(super) const fn gradients_in(&self, record: &StepRecord) -> usize {
+        if self.is_encrypted { record.shares.len() } else { 1 }
+    }
+
+    /// Returns the number of blocks in one gradient.
+    pub(super) const fn blocks(&self) -> usize {
+        block_count(self.values)
+    }
+
     /// Returns the largest magnitude that the sum of this many examples can have.
     fn limit(&self, examples: usize) -> u32 {
         gradient_limit(self.batch).unsigned_abs() * examples.min(self.batch as usize) as u32
@@ -119,8 +136,8 @@ impl Workspace {
 }
 
 impl Assembly {
-    pub(super) fn new(workspace: &Workspace, spill: Arc<SpillFile>) -> Self {
-        let missing = block_count(workspace.values);
+    pub(super) fn new(workspace: &Workspace, gradients: usize, spill: Arc<SpillFile>) -> Self {
+        let missing = gradients * workspace.blocks();
         Self { blocks: vec![None; missing], missing, largest: 0, spill }
     }
 
@@ -145,13 +162,22 @@ impl Assembly {
                 "gradient block {index} does not exist or was sent twice"
             )));
         };
-        if data.len() > BLOCK_BYTES_MAX {
+        if data.is_empty() || data.len() > BLOCK_BYTES_MAX + TAG_BYTES {
             return Err(malformed());
         }
-        let values = block_range(index, workspace.values).len();
+        let (values, is_encrypted) = (
+            block_range(index % workspace.blocks(), workspace.values).len(),
+            workspace.is_encrypted,
+        );
         let (limit, spill) = (workspace.limit(workspace.batch as usize), Arc::clone(&self.spill));
         let stored = workspace.blocking(move |adder| {
-            let Ok(inspected) = adder.inspect(&data, values, limit) else { return Ok(None) };
+            // Only the members can validate an encrypted block.
+            let inspected = if is_encrypted {
+                Ok(Default::default())
+            } else {
+                adder.inspect(&data, values, limit)
+            };
+            let Ok(inspected) = inspected else { return Ok(None) };
             Ok(Some((spill.store(data)?, inspected)))
         });
         let (block, (hash, largest)) =
@@ -176,7 +202,7 @@ impl Assembly {
             "a block of the gradient is missing"
         } else if self.largest > workspace.limit(examples) {
             "the gradient has a value that its examples cannot add up to"
-        } else if gradient_hash(&hashes) != *hash {
+        } else if !workspace.is_encrypted && gradient_hash(&hashes) != *hash {
             "the gradient does not have the stated hash"
         } else {
             return Ok(blocks);

@@ -89,8 +89,8 @@ struct Epoch {
     steps: watch::Sender<RetainedSteps>,
     /// The file for the totals of the current segment.
     spill: Arc<SpillFile>,
-    /// The accepted shares of the current step, and its figures so far.
-    shares: Vec<(ShareRecord, CodedGradient)>,
+    /// The accepted shares of the current step with the streams that sent them, and its figures so far.
+    shares: Vec<(ShareRecord, (CodedGradient, u64))>,
     figures: StepFigures,
     /// The time at which the previous step was published, or the epoch's first step was dealt.
     began_ms: Option<f64>,
@@ -301,7 +301,7 @@ impl Epoch {
                     );
                 } else if self.dealer.offer(machine.0, generation, &record.examples, now_ms) {
                     self.progress.record_samples(samples);
-                    self.accept(record, sum);
+                    self.accept(record, sum, link);
                 }
             }
             // Only the member that is being asked for steps can send these two reports.
@@ -388,26 +388,37 @@ impl Epoch {
     }
 
     /// Keeps an accepted share, and starts the summation if it is the step's last.
-    fn accept(&mut self, record: ShareRecord, sum: CodedGradient) {
+    fn accept(&mut self, record: ShareRecord, sum: CodedGradient, link: u64) {
         let dealt = self.dealer.tokens_of(&record.examples);
         let tokens = if self.has_tallies() { record.tally.work.min(dealt) } else { dealt };
         // A machine's figures use the unit of its speed, in which examples are dealt.
         self.progress.record_share(MachineId(record.machine), record.examples.len(), dealt);
         self.figures.tokens += tokens;
         self.figures.share_bytes += coded_bytes(&sum);
-        self.shares.push((record, sum));
+        self.shares.push((record, (sum, link)));
         if !self.dealer.is_covered() {
             return;
         }
-        let (shares, sums): (Vec<_>, Vec<_>) = mem::take(&mut self.shares).into_iter().unzip();
+        let (shares, (sums, senders)): (Vec<_>, (Vec<_>, Vec<_>)) =
+            mem::take(&mut self.shares).into_iter().unzip();
         let (job, step) = (self.id, self.step());
         let (workspace, spill) = (Arc::clone(&self.workspace), Arc::clone(&self.spill));
         self.summing = Some(Box::pin(async move {
+            if workspace.is_encrypted {
+                // The hashes of the shares determine their total, whose own hash only the members know.
+                return Some(SummedStep {
+                    record: StepRecord { step, shares, total: Hash::default() },
+                    total: sums.concat(),
+                    signature: None,
+                    senders,
+                });
+            }
             match workspace.sum(&sums, &spill).await {
                 Ok((total, hash)) => Some(SummedStep {
                     record: StepRecord { step, shares, total: hash },
                     total,
                     signature: None,
+                    senders: Vec::new(),
                 }),
                 Err(error) => {
                     tracing::warn!(%job, step, %error, "could not sum a step, so it is repeated");

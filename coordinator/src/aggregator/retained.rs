@@ -23,6 +23,8 @@ pub(super) struct SummedStep {
     pub(super) total: CodedGradient,
     /// The signature of the aggregator that summed the step. An older member restores none.
     pub(super) signature: Option<StepSignature>,
+    /// For an encrypted job, the stream on which each share has arrived, if it has arrived at this aggregator.
+    pub(super) senders: Vec<u64>,
 }
 
 /// A run of consecutive completed steps.

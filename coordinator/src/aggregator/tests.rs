@@ -117,6 +117,7 @@ impl Fixture {
             cluster_id: CLUSTER,
             signers: vec![(1, signer(1).public_key()), (2, signer(2).public_key())],
             is_signed: false,
+            is_encrypted: false,
         };
         let directory = tempfile::tempdir().unwrap();
         let aggregator = Aggregator::new(directory.path().join("spill"), Arc::default(), signer(1));

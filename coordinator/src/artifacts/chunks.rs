@@ -2,7 +2,8 @@
 
 use super::{disk::DiskError, error::ArtifactError};
 use futures::{Stream, StreamExt as _};
-use matrixai_protocol::{Hash, Sha256};
+use matrixai_proto::artifacts::ArtifactVerifier;
+use matrixai_protocol::Hash;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -62,7 +63,7 @@ pub(super) async fn verify_possession<S>(
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
 {
-    let (mut hasher, mut received) = (Sha256::new(), 0);
+    let (mut hasher, mut received) = (ArtifactVerifier::new(hash), 0);
     drain(chunks, size, |chunk| {
         hasher.update(chunk);
         received += chunk.len() as u64;

@@ -2,7 +2,8 @@
 
 use super::disk::{DiskError, DiskStore};
 use crate::files;
-use matrixai_protocol::{Hash, Sha256};
+use matrixai_proto::artifacts::ArtifactVerifier;
+use matrixai_protocol::Hash;
 use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
 /// The payload size of outgoing messages, small enough that one message never delays another for
@@ -15,7 +16,7 @@ pub(super) struct ArtifactReader {
     pub(super) disk: Arc<DiskStore>,
     pub(super) hash: Hash,
     pub(super) file: File,
-    pub(super) hasher: Option<Sha256>,
+    pub(super) hasher: Option<ArtifactVerifier>,
 }
 
 impl ArtifactReader {
@@ -36,7 +37,7 @@ impl ArtifactReader {
             }
             return Ok(Some(chunk));
         }
-        let Some(got) = self.hasher.take().map(Sha256::finish) else { return Ok(None) };
+        let Some(got) = self.hasher.take().map(ArtifactVerifier::finish) else { return Ok(None) };
         if got == self.hash {
             return Ok(None);
         }

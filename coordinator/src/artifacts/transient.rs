@@ -68,8 +68,12 @@ fn needed(state: &State) -> BTreeSet<Hash> {
     for job in state.jobs().filter(|job| !job.state.closed() && job.spec.language().is_some()) {
         let kept = if job.state == JobState::Training { NEWEST_KEPT } else { usize::MAX };
         for round in state.rounds_of(job.id).rev().take(kept) {
-            needed.extend([round.model.weights, round.model.momentum]);
-            needed.extend(state.tasks_of(job.id, round.round).map(|(_, task)| task.delta));
+            let deltas = state.tasks_of(job.id, round.round).map(|(_, task)| task.delta);
+            needed.extend(
+                deltas
+                    .chain([round.model.weights, round.model.momentum])
+                    .map(|hash| state.artifact_address(job.id, hash)),
+            );
         }
     }
     needed

@@ -2,7 +2,8 @@
 //! only if it matches the artifact's hash.
 
 use super::disk::{DiskError, DiskStore, UploadRemains};
-use matrixai_protocol::{Hash, Sha256};
+use matrixai_proto::artifacts::ArtifactVerifier;
+use matrixai_protocol::Hash;
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _},
@@ -29,7 +30,7 @@ pub(crate) struct Upload {
 #[derive(Debug)]
 struct OpenFile {
     file: File,
-    hasher: Sha256,
+    hasher: ArtifactVerifier,
     written: u64,
 }
 
@@ -45,7 +46,7 @@ impl Upload {
         offset: u64,
     ) -> Result<Self, DiskError> {
         let mut upload = Self { disk, path, resumable, hash, size, open: None };
-        match open_at(&upload.path, offset) {
+        match open_at(&upload.path, hash, offset) {
             Ok(open) => {
                 upload.open = Some(open);
                 Ok(upload)
@@ -152,11 +153,11 @@ impl Drop for Upload {
     }
 }
 
-fn open_at(path: &Path, offset: u64) -> Result<OpenFile, DiskError> {
+fn open_at(path: &Path, hash: Hash, offset: u64) -> Result<OpenFile, DiskError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(offset == 0);
     let mut file = options.open(path).map_err(DiskError::io("open", path))?;
-    let mut hasher = Sha256::new();
+    let mut hasher = ArtifactVerifier::new(hash);
     let mut buffer = vec![0; READ_BYTES];
     let mut left = offset;
     while left > 0 {

@@ -9,8 +9,17 @@ use matrixai_state::{
 use prost::Message as _;
 
 /// Converts an assignment to the message that a worker receives, sent at ledger time `now_ms`.
-pub fn wire(Assignment { key, deadline_ms, task }: Assignment, now_ms: u64) -> v1::Assignment {
-    v1::Assignment { key, deadline_ms, now_ms, task: Some(wire_task(task)) }
+pub fn wire(
+    Assignment { key, deadline_ms, task, encryption }: Assignment,
+    now_ms: u64,
+) -> v1::Assignment {
+    v1::Assignment {
+        key,
+        deadline_ms,
+        now_ms,
+        task: Some(wire_task(task)),
+        encryption: encryption.map(|boxed| *boxed),
+    }
 }
 
 fn wire_task(task: Task) -> Wire {
@@ -97,9 +106,7 @@ fn wire_task(task: Task) -> Wire {
             verified,
             listings,
             volumes,
-            key,
         } => Wire::Array(v1::ArrayTask {
-            key: key.as_deref().map(Into::into),
             listings: listings.into_iter().map(Into::into).collect(),
             volumes: volumes
                 .into_iter()

@@ -33,6 +33,8 @@ pub struct Assignment {
     pub deadline_ms: u64,
     /// The work to do.
     pub task: Task,
+    /// The key and the terms of an encrypted job, which [`State::assignments`](crate::State::assignments) adds.
+    pub encryption: Option<Box<matrixai_proto::v1::JobEncryption>>,
 }
 
 /// The information about a training job that each of its tasks needs.
@@ -228,8 +230,6 @@ pub enum Task {
         listings: Vec<GrantedListing>,
         /// The volumes that the tasks mount, each with its current manifest.
         volumes: Vec<(crate::rows::storage::VolumeUse, Option<Hash>)>,
-        /// The key of an encrypted job, sealed to this machine.
-        key: Option<Box<crate::rows::encryption::KeyGrant>>,
     },
     /// Return the unstarted chunks of an array lease, from a given chunk onwards.
     ReturnBlocks {

@@ -273,6 +273,7 @@ fn training(name: &str) -> Kind {
         query: Default::default(),
     };
     Kind::SubmitTraining(SubmitTraining {
+        trust: None,
         name: name.to_owned(),
         verifier_query: String::new(),
         spec: Some(spec),

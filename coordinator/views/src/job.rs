@@ -71,10 +71,10 @@ fn common_fields(job: &v1::Job) -> Value {
     });
     // A receipt must have exactly the fields of its release, so other jobs do not get these.
     let deleted = if job.deleted_ms > 0 { json!({ "deleted": true }) } else { Value::Null };
+    let disputes = (job.undisclosed_disputes > 0)
+        .then(|| json!({ "undisclosed_disputes": job.undisclosed_disputes }));
     let trust = job
-        .array
-        .as_ref()
-        .and_then(|array| array.trust.as_ref())
+        .encryption()
         .map(|trust| json!({ "trust": Vec::from_iter(trust.owners.iter().map(hex::encode)) }));
     let unsaved = job
         .array
@@ -82,7 +82,19 @@ fn common_fields(job: &v1::Job) -> Value {
         .map(|array| &array.unsaved_volumes)
         .filter(|names| !names.is_empty())
         .map(|names| json!({ "unsaved_volumes": names }));
-    merge([fields, deleted, trust.unwrap_or_default(), unsaved.unwrap_or_default()])
+    merge([
+        fields,
+        deleted,
+        trust.unwrap_or_default(),
+        unsaved.unwrap_or_default(),
+        disputes.unwrap_or_default(),
+    ])
+}
+
+/// Returns a warning if machines have contradicted each other in an encrypted job that allows no referee.
+pub fn undisclosed_disputes_text(job: &v1::Job) -> Option<String> {
+    (job.undisclosed_disputes > 0).then(|| "Machines have contradicted each other in this job, so a result may be wrong. No referee has decided \
+         who is right, because the job is encrypted and was submitted without --disclose.".to_owned())
 }
 
 /// Returns a warning if a job has ended without the final save of a volume.

@@ -3,14 +3,14 @@
 //! The nonce is always zero. Equal plaintexts in the same role therefore have equal ciphertexts, which lets
 //! the coordinators compare reruns and store unchanged chunks once. They learn nothing else but the length.
 
+use crate::HashMask;
 use aes_gcm_siv::{AeadInOut, Aes256GcmSiv, KeyInit, Nonce};
+use matrixai_proto::envelope::Signer;
 use matrixai_proto::envelope::{SignatureError, random};
 use matrixai_protocol::array::Vault;
+use matrixai_protocol::encryption::TAG_BYTES;
 use ring::hkdf;
 use std::{fmt, sync::Arc};
-
-/// The size of an authentication tag, by which a ciphertext is longer than its plaintext, in bytes.
-pub const TAG_BYTES: usize = 16;
 
 /// The error for data that the holder of a key did not encrypt in this role and place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -58,6 +58,9 @@ struct Keys {
     secret: [u8; 32],
     vault: Vault,
     aead: Aes256GcmSiv,
+    /// The key that signs named artifacts.
+    signer: Signer,
+    mask: HashMask,
 }
 
 impl fmt::Debug for Cipher {
@@ -84,11 +87,15 @@ fn associated(label: &str, context: &[u8]) -> Vec<u8> {
 impl Cipher {
     /// Returns the cipher of a key.
     pub fn new(secret: [u8; 32]) -> Self {
-        let vault =
-            *derive(&secret, b"vault").first_chunk().expect("a vault is shorter than a hash");
+        let signer =
+            Signer::from_seed(derive(&secret, b"signer")).expect("every seed is a valid key");
+        let mask = HashMask::new(signer.public_key(), derive(&secret, b"mask"));
+        let vault = mask.vault().expect("the mask has a key");
         Self(Some(Arc::new(Keys {
             secret,
             vault,
+            signer,
+            mask,
             aead: Aes256GcmSiv::new(&derive(&secret, b"data").into()),
         })))
     }
@@ -126,6 +133,15 @@ impl Cipher {
     /// Returns the key's public fingerprint, which is the vault of the jobs that use it.
     pub fn vault(&self) -> Option<Vault> {
         self.0.as_ref().map(|keys| keys.vault)
+    }
+
+    /// Returns the mask for the hashes of a training or an inference job.
+    pub fn mask(&self) -> HashMask {
+        self.0.as_ref().map(|keys| keys.mask.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn signer(&self) -> Option<&Signer> {
+        self.0.as_ref().map(|keys| &keys.signer)
     }
 
     /// Returns the size in bytes of the ciphertext of so many bytes.

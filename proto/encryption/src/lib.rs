@@ -6,14 +6,23 @@
 //! other jobs take the same path through the code.
 
 mod cipher;
+mod mask;
+mod masking;
+mod named;
 pub mod ownership;
 mod records;
 mod saves;
 mod sealing;
 mod streams;
+mod terms;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-pub use cipher::{Cipher, DataRole, TAG_BYTES, Tampered};
+pub use cipher::{Cipher, DataRole, Tampered};
+pub use mask::HashMask;
+pub use masking::PrivateHashes;
+pub use matrixai_protocol::encryption::TAG_BYTES;
+pub use named::NamedArtifact;
 pub use sealing::{KeyPurpose, open_secret, seal_secret};
+pub use terms::training_subject;

@@ -94,6 +94,8 @@ impl Cipher {
             index: record.index,
             job: job.into(),
             end: if has_succeeded { "exited" } else { "failed" }.to_owned(),
+            // Fuel is billed, so the coordinators must compare it with the report.
+            fuel: record.fuel,
             ..TaskRecord::default()
         };
         if !record.blinding.is_empty() {

@@ -11,6 +11,7 @@ use matrixai_proto::{
     v1::{self, command::Kind},
 };
 use matrixai_protocol::ids::{account_id, machine_id};
+use matrixai_protocol::sha256;
 use prost::Message;
 
 const CLUSTER: [u8; 32] = [2; 32];
@@ -65,6 +66,17 @@ fn the_known_answers_hold() {
         ("stdin_end", input.end_tag),
         ("stream_caller", claim.proof),
         ("stream_answer", answer.proof),
+        ("masked_hash", cipher.mask().apply(sha256(&[b"hello"])).into()),
+        ("named_address", cipher.mask().address(&sha256(&[b"hello"])).into()),
+        ("named", cipher.encrypt_named(&sha256(&[b"hello"]), b"hello").unwrap()),
+        (
+            "terms",
+            cipher.encrypt_terms(
+                b"subject",
+                &v1::TrustTerms { trusted: Vec::new(), discloses: true },
+            ),
+        ),
+        ("gradient", cipher.encrypt_gradient((&JOB, &[8; 20]), (7, 1), "hello".into())),
     ];
     computed.into_iter().for_each(|(name, bytes)| assert_eq!(bytes, known(name), "{name}"));
     for (name, purpose) in [
@@ -271,4 +283,68 @@ fn a_key_finds_its_predecessors_and_accepts_none_from_a_stranger() {
         Vec::from_iter(former_keys(&CLUSTER, &signer(3), &changes).iter().map(|key| key.seed()[0])),
         [2, 1]
     );
+}
+
+#[test]
+fn a_named_artifact_is_the_same_from_memory_and_from_a_file_and_resists_every_change() {
+    use matrixai_proto::artifacts::ArtifactVerifier;
+    use matrixai_protocol::encryption::{NAMED_CHUNK_BYTES, NAMED_HEADER_BYTES};
+    use std::{io::Write as _, os::unix::fs::FileExt as _};
+    let cipher = Cipher::new([1; 32]);
+    let file_of = |bytes: &[u8]| {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(bytes).unwrap();
+        file
+    };
+    for size in [0, 5, NAMED_CHUNK_BYTES, 2 * NAMED_CHUNK_BYTES + 1] {
+        let plain: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+        let (hash, address) = (sha256(&[&plain]), cipher.mask().address(&sha256(&[&plain])));
+        let stored = cipher.encrypt_named(&hash, &plain).unwrap();
+        let is_accepted = |bytes: &[u8]| {
+            let mut verifier = ArtifactVerifier::new(address);
+            bytes.chunks(100).for_each(|chunk| verifier.update(chunk));
+            verifier.finish() == address
+        };
+        assert!(
+            is_accepted(&stored)
+                && !is_accepted(&Cipher::new([2; 32]).encrypt_named(&hash, &plain).unwrap())
+        );
+
+        let artifact =
+            crate::NamedArtifact::of_file(&cipher, hash, file_of(&plain), size as u64).unwrap();
+        assert_eq!(artifact.stored_bytes(), stored.len() as u64);
+        for offset in [0, NAMED_HEADER_BYTES - 1, stored.len() / 2, stored.len() - 1] {
+            let part = artifact.read_from(offset as u64).unwrap();
+            assert!(!part.is_empty() && stored[offset..].starts_with(&part));
+        }
+        let (file, mut read) = (file_of(&stored), vec![0; size]);
+        cipher.decrypt_named_file(&hash, &file).unwrap().unwrap();
+        file.read_exact_at(&mut read, 0).unwrap();
+        assert!(
+            read == plain
+                && file.metadata().unwrap().len() == size as u64
+                && cipher.decrypt_named(&hash, stored.clone()).unwrap() == plain
+        );
+
+        for at in (0..NAMED_HEADER_BYTES).step_by(16).chain([stored.len() - 1]) {
+            let mut changed = stored.clone();
+            changed[at] ^= 1;
+            assert!(!is_accepted(&changed), "{at}");
+        }
+        if size > NAMED_CHUNK_BYTES {
+            let (header, body) = stored.split_at(NAMED_HEADER_BYTES);
+            let chunks: Vec<_> = body.chunks(NAMED_CHUNK_BYTES + crate::TAG_BYTES).collect();
+            for changed in [
+                [header, chunks[1], chunks[0], chunks[2]].concat(),
+                [header, chunks[0], chunks[1]].concat(),
+            ] {
+                assert!(
+                    !is_accepted(&changed)
+                        && cipher.decrypt_named_file(&hash, &file_of(&changed)).unwrap().is_err()
+                );
+                assert_eq!(cipher.decrypt_named(&hash, changed), Err(Tampered));
+            }
+        }
+    }
+    assert!(crate::NamedArtifact::of_file(&cipher, [0; 32], file_of(b"other"), 5).is_err());
 }

@@ -24,6 +24,8 @@ pub(crate) struct Evidence {
     /// The contents of values, by their hashes.
     pub(crate) values: BTreeMap<Hash, Bytes>,
     pub(crate) witnesses: BTreeMap<Hash, Bytes>,
+    /// The hash mask of an encrypted job, in the form of [`HashMask::disclosure`](matrixai_encryption::HashMask::disclosure).
+    pub(crate) disclosure: Vec<u8>,
 }
 
 impl Evidence {
@@ -36,7 +38,12 @@ impl Evidence {
             name: name.to_vec(),
         };
         let attachments = names.into_iter().zip(&contents).map(describe).collect();
-        let header = v1::DisputeEvidence { steps: self.steps.clone(), attachments }.encode_to_vec();
+        let header = v1::DisputeEvidence {
+            steps: self.steps.clone(),
+            attachments,
+            disclosure: self.disclosure.clone(),
+        }
+        .encode_to_vec();
         [[&(header.len() as u32).to_le_bytes()[..], &header].as_slice(), &contents]
             .concat()
             .concat()
@@ -46,8 +53,10 @@ impl Evidence {
     pub(crate) fn decode(artifact: &Bytes) -> Option<Self> {
         let (length, rest) = artifact.bytes().split_first_chunk()?;
         let header = rest.get(..u32::from_le_bytes(*length) as usize)?;
-        let v1::DisputeEvidence { steps, attachments } = bounded::decode(header).ok()?;
-        let (mut evidence, mut end) = (Self { steps, ..Self::default() }, 4 + header.len());
+        let v1::DisputeEvidence { steps, attachments, disclosure } =
+            bounded::decode(header).ok()?;
+        let (mut evidence, mut end) =
+            (Self { steps, disclosure, ..Self::default() }, 4 + header.len());
         for v1::EvidenceAttachment { bytes, name } in attachments {
             let start = end;
             end = start.checked_add(bytes.try_into().ok()?)?;

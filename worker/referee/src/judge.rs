@@ -8,6 +8,7 @@ use crate::{
     trace::{Computed, Halt, Interruption, Step, Supply, Trace, Unit},
     value::{Bytes, Value},
 };
+use matrixai_encryption::HashMask;
 use matrixai_kernels::Throttle;
 use matrixai_proto::v1::{DisputeCase, DisputeFinding};
 use matrixai_protocol::Hash;
@@ -49,6 +50,18 @@ pub fn judge(
     if malformed.contains(&true) {
         return Ok(DisputeFinding::decided(malformed, "The evidence is malformed."));
     }
+    let mask_of = |evidence: &Evidence| {
+        HashMask::from_disclosure(&evidence.disclosure)
+            .ok()
+            .filter(|mask| mask.vault().map(Vec::from).unwrap_or_default() == case.vault)
+    };
+    let masks = decoded[0].each_ref().map(|of| of.as_ref().map(mask_of));
+    let is_false = masks.each_ref().map(|mask| matches!(mask, Some(None)));
+    if is_false.contains(&true) {
+        return Ok(DisputeFinding::decided(is_false, "The evidence lacks the job's hash mask."));
+    }
+    let case =
+        &masks.into_iter().flatten().flatten().next().unwrap_or_default().removed(case.clone());
     let (limits, host, finding) = (machine.limits, Host { machine, throttle }, Default::default());
     let mut referee = Referee { host, rounds: &decoded, depth: 0, index: 0, finding };
     Ok(match claims::holds(&mut referee, case, limits) {

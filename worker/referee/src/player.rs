@@ -10,6 +10,7 @@ use crate::{
     trace::{Computed, Halt, Interruption, MISSING, Step, Supply, Trace},
     value::{Bytes, Value},
 };
+use matrixai_encryption::HashMask;
 use matrixai_kernels::Throttle;
 use matrixai_proto::v1::DisputeCase;
 use matrixai_protocol::{Hash, sha256};
@@ -28,6 +29,8 @@ pub struct Player {
     pub kept_bytes_max: usize,
     /// A deliberate error, with which tests play a liar.
     pub fault: Option<FlippedBit>,
+    /// The mask that the caller has removed from an encrypted job's case. The first move discloses it.
+    pub mask: HashMask,
     witnesses: BTreeMap<Hash, Bytes>,
     /// The group that each round so far has listed.
     levels: Vec<Level>,
@@ -74,6 +77,7 @@ impl Player {
             machine,
             kept_bytes_max: KEPT_BYTES_MAX,
             fault: None,
+            mask: HashMask::default(),
             witnesses,
             levels,
         }
@@ -93,7 +97,10 @@ impl Player {
         for round in self.levels.len()..path.len() {
             self.record(&path[..round], throttle)?;
         }
-        let (evidence, holds) = self.record(path, throttle)?;
+        let (mut evidence, holds) = self.record(path, throttle)?;
+        if path.is_empty() {
+            evidence.disclosure = self.mask.disclosure().into();
+        }
         Ok(Move { evidence: evidence.encode(), holds })
     }
 
@@ -117,7 +124,7 @@ impl Player {
         target: &[u32],
         throttle: &mut dyn Throttle,
     ) -> Result<(Evidence, Option<bool>), Interruption> {
-        let Self { case, inputs, machine, witnesses, levels, fault, kept_bytes_max } = self;
+        let Self { case, inputs, machine, witnesses, levels, fault, kept_bytes_max, .. } = self;
         levels.truncate(target.len());
         levels.push(Level::default());
         let (limits, host, fault) = (machine.limits, Host { machine, throttle }, fault.as_ref());

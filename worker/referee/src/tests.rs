@@ -123,6 +123,54 @@ fn honest_results_hold_and_forged_ones_do_not() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+#[test]
+fn a_masked_claim_is_decided_like_the_plain_one_and_a_false_mask_loses() {
+    let [mask, other] = [1, 2].map(|key| matrixai_encryption::Cipher::new([key; 32]).mask());
+    for work in all_work()
+        .into_iter()
+        .filter(|work| {
+            !matches!(
+                work.honest.claim,
+                Some(
+                    matrixai_proto::v1::dispute_case::Claim::Shares(_)
+                        | matrixai_proto::v1::dispute_case::Claim::Checkpoint(_)
+                )
+            )
+        })
+        .step_by(3)
+    {
+        for (case, defenders_mask, expected) in [
+            (&work.honest, &mask, [false, true]),
+            (&work.forged, &mask, [true, false]),
+            (&work.honest, &other, [true, false]),
+        ] {
+            let masked =
+                DisputeCase { vault: mask.vault().unwrap().into(), ..mask.applied(case.clone()) };
+            assert_ne!(
+                masked.claim,
+                case.claim.clone().filter(|_| masked.spec == case.spec),
+                "{}",
+                work.name
+            );
+            let mut players = [defenders_mask, &mask].map(|mask| {
+                let mut player = Player::new(
+                    case.clone(),
+                    Box::new(work.files.clone()),
+                    machine(RefereeLimits::default()),
+                );
+                player.mask = mask.clone();
+                player
+            });
+            assert_eq!(
+                losers(&play((&masked, RefereeLimits::default()), &mut players, DEFENDER)),
+                expected,
+                "{}",
+                work.name
+            );
+        }
+    }
+}
+
 /// The liar defends a forged claim or challenges a true one. `bench/disputes.py` raises the number of
 /// games with `MATRIXAI_GAMES`.
 #[test]

@@ -2,6 +2,7 @@
 //! wire types.
 
 use matrixai_proto::{catalog::GrantedListing, v1::DisputeCase};
+use matrixai_protocol::array::Work;
 use matrixai_protocol::{
     Hash,
     array::{ArraySpec, Custody, GangNetwork, Program, Vault},
@@ -21,6 +22,8 @@ pub struct Assignment {
     /// The ledger time by which the result must be reported, or 0 for no deadline.
     pub deadline_ms: u64,
     pub task: Task,
+    /// The encoded assignment, if its job is encrypted. The hashes in `task` are then still masked.
+    pub encrypted: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -309,8 +312,8 @@ pub struct Array {
     /// The access control for the job's files and its bundle, or `None` for a public job whose
     /// program is stored in the ledger.
     pub custody: Option<Box<Custody>>,
-    /// The key of an encrypted job, sealed to this machine.
-    pub key: Option<Box<matrixai_proto::v1::SealedKey>>,
+    /// Whether this machine has opened a key for the job.
+    pub is_encrypted: bool,
     /// The agreement under which the job's owner rents this machine, if any.
     pub agreement: Option<[u8; 20]>,
 }
@@ -393,6 +396,38 @@ pub enum TaskPriority {
 }
 
 impl Task {
+    /// Returns the job whose data this task reads or stores.
+    pub(crate) fn job(&self) -> Option<[u8; 20]> {
+        match self {
+            Self::Train(Train { context, .. })
+            | Self::Reduce(Reduce { context, .. })
+            | Self::Replay(Replay { context, .. })
+            | Self::Steps(Steps { context, .. }) => Some(context.job),
+            Self::Check(Check { job, .. })
+            | Self::CheckAnswer(CheckAnswer { job, .. })
+            | Self::Deliver(Deliver { job, .. })
+            | Self::PublishArtifacts(PublishArtifacts { job, .. })
+            | Self::Array(Array { job, .. }) => Some(*job),
+            Self::Rerun(rerun) => Some(rerun.array.job),
+            Self::Dispute(dispute) => Some(dispute.job),
+            Self::Drill(_)
+            | Self::Reveal(_)
+            | Self::RowChallenge(_)
+            | Self::Open(_)
+            | Self::ReturnChunks(_)
+            | Self::BeginRental(_)
+            | Self::Block(_) => None,
+        }
+    }
+
+    /// Returns whether this task of a job trains or runs a model, as opposed to a program.
+    pub(crate) fn has_model(&self) -> bool {
+        match self {
+            Self::Array(array) => matches!(array.program.work, Work::Inference | Work::Serving),
+            task => !matches!(task, Self::Rerun(_)),
+        }
+    }
+
     /// Returns the lease of an array job that this task runs or reruns.
     pub(crate) fn array_mut(&mut self) -> Option<&mut Array> {
         match self {

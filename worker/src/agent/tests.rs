@@ -22,7 +22,7 @@ fn drill(key: &str) -> Assignment {
 }
 
 fn task(key: &str, task: Task) -> Assignment {
-    Assignment { key: key.to_owned(), deadline_ms: LEDGER_MS + 60_000, task }
+    Assignment { key: key.to_owned(), deadline_ms: LEDGER_MS + 60_000, task, encrypted: None }
 }
 
 fn context() -> Arc<matrixai_training::Context> {

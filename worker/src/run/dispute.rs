@@ -73,5 +73,7 @@ async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
         TextRules::Process(OWN_PROGRAM.into()),
     );
     machine.device = job.env.devices.for_models();
-    Ok(Player::new(case, inputs, machine))
+    let mut player = Player::new(case, inputs, machine);
+    player.mask = job.mask().clone();
+    Ok(player)
 }

@@ -24,6 +24,7 @@ use crate::{
     sealer::Sealer,
     throttle::Pacer,
 };
+use matrixai_encryption::HashMask;
 use matrixai_encryption::{Cipher, DataRole};
 use matrixai_kernels::Compute as Kernels;
 use matrixai_model::WeightFile;
@@ -180,6 +181,15 @@ impl Job {
         self.swarm.as_ref()?.fetch(hash).await
     }
 
+    /// Returns the mask for the hashes that the ledger sees. It has a key only in an encrypted training or inference.
+    pub(super) const fn mask(&self) -> &HashMask {
+        self.artifacts.mask()
+    }
+
+    pub(super) fn masked_marks(&self, marks: Vec<u64>) -> Vec<u64> {
+        marks.into_iter().map(|mark| self.mask().apply_to_mark(mark)).collect()
+    }
+
     /// Returns this context with the key of a volume or of another job.
     pub(super) fn with_cipher(&self, cipher: Cipher) -> Self {
         Self { cipher, ..self.clone() }
@@ -252,7 +262,7 @@ impl Job {
         Ok(())
     }
 
-    /// Durably journals a report and its secret, then passes the report to the agent.
+    /// Masks the hashes of a report, durably journals it with its secret, then passes the report to the agent.
     pub(super) async fn report(
         &self,
         part: u32,
@@ -260,7 +270,12 @@ impl Job {
         secret: Option<(Subject, Secret)>,
         done_e6: u32,
     ) -> Result<(), Failure> {
-        self.report_all(vec![convert::report(&self.key, part, command)], secret, done_e6).await
+        self.report_all(
+            vec![convert::report(&self.key, part, self.mask().applied(command))],
+            secret,
+            done_e6,
+        )
+        .await
     }
 
     /// Like [`Self::report`], for several reports with a single disk sync.

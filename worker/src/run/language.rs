@@ -92,7 +92,14 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     for reduce in &task.remake {
         remade.push(match reduced(&trainer, reduce).await {
             Ok(created) => {
-                sha256(&[&created.weights, &created.reading.bound_to(&created.momentum)]).to_vec()
+                let [weights, momentum, excerpt] =
+                    [created.weights, created.momentum, created.reading.excerpt]
+                        .map(|hash| job.mask().apply(hash));
+                sha256(&[
+                    &weights,
+                    &CheckpointReading { excerpt, ..created.reading }.bound_to(&momentum),
+                ])
+                .to_vec()
             }
             Err(Failure::FalseDelta(virtual_worker, delta)) => {
                 false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.into() });
@@ -120,7 +127,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
         attempt: task.attempt,
         trace_root: segment.trace_root.to_vec(),
         delta: segment.delta_hash.to_vec(),
-        marks: segment.marks,
+        marks: job.masked_marks(segment.marks),
         remade,
         false_delta,
         condition_failed: is_last && condition_fails(&trainer).await?,

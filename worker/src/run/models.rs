@@ -59,7 +59,13 @@ impl JobModel {
     pub(super) async fn of_lease(job: &Job, array: &Array) -> Result<Self, Failure> {
         let bundle = array.custody.as_ref().and_then(|custody| custody.bundle);
         let bundle = bundle.ok_or_else(|| Failure::bad_data("the job has no bundle"))?;
-        Self::fetch(job, &bundle, array.listings.first().copied(), array.agreement).await
+        Self::fetch(
+            job,
+            &job.mask().remove(bundle),
+            array.listings.first().copied(),
+            array.agreement,
+        )
+        .await
     }
 
     async fn fetch(

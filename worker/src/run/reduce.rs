@@ -58,7 +58,7 @@ pub(super) async fn remake(job: &Job, reduce: &Reduce) -> Result<(Hash, u64), Fa
     let (reduction, cpu_us) = reduce_model(job, reduce).await?;
     let ((weights, _), (momentum, _)) =
         tokio::join!(hash(reduction.weights), hash(reduction.momentum));
-    Ok((sha256(&[&weights, &momentum]), cpu_us))
+    Ok((sha256(&[&job.mask().apply(weights), &job.mask().apply(momentum)]), cpu_us))
 }
 
 async fn reduce_model(job: &Job, reduce: &Reduce) -> Result<(Reduction, u64), Failure> {

@@ -66,7 +66,7 @@ pub(super) async fn report(
     let Segment { delta_hash, trace_root, marks, .. } = segment;
     let subject =
         Subject::Segment { job: train.context.job, round: train.round, virtual_worker: v };
-    let secret = job.salted(subject, trace_root).await?;
+    let secret = job.salted(subject, job.mask().apply(trace_root)).await?;
     let sealed =
         seal(&train.context.job, train.round, v, &job.env.machine_key, &secret.value, &secret.salt);
     let done = v1::TaskDone {
@@ -77,7 +77,7 @@ pub(super) async fn report(
         delta: delta_hash.to_vec(),
         sealed_trace: sealed.to_vec(),
         cpu_us,
-        marks,
+        marks: job.masked_marks(marks),
     };
     let count = u64::from(reported.fetch_add(1, Ordering::Relaxed)) + 1;
     let done_e6 = count * u64::from(ALL_E6) / (train.virtual_workers.len() as u64).max(1);

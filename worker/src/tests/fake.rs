@@ -148,8 +148,14 @@ impl FakeSession {
     pub(crate) async fn assign(&self, key: &str, task: v1::assignment::Task) {
         let (key, task) = (key.to_owned(), Some(task));
         let deadline_ms = LEDGER_MS + 600_000;
-        self.send(ToWorker::Assignment(Assignment { key, deadline_ms, now_ms: LEDGER_MS, task }))
-            .await;
+        self.send(ToWorker::Assignment(Assignment {
+            key,
+            deadline_ms,
+            now_ms: LEDGER_MS,
+            task,
+            encryption: None,
+        }))
+        .await;
     }
 
     pub(crate) async fn withdraw(&self, key: &str) {

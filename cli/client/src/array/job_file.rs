@@ -45,11 +45,24 @@ pub fn read_job_file(
     text: &str,
     observer: &Arc<dyn Observer>,
 ) -> Result<Vec<PreparedArray>> {
+    read_job_file_trusting(path, text, &[], observer)
+}
+
+/// Works like [`read_job_file`], but encrypts the private jobs that name no owners for those in `default_trust`.
+///
+/// # Errors
+/// Fails like [`read_job_file`].
+pub fn read_job_file_trusting(
+    path: &Path,
+    text: &str,
+    default_trust: &[String],
+    observer: &Arc<dyn Observer>,
+) -> Result<Vec<PreparedArray>> {
     let invalid =
         |error: &dyn std::fmt::Display| Error::usage(format!("{}: {error}", path.display()));
     let several =
         toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
-    let files = if several {
+    let mut files: Vec<ArraySpec> = if several {
         sort_by_dependencies(
             toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job,
         )
@@ -59,6 +72,9 @@ pub fn read_job_file(
     };
     if files.is_empty() {
         return Err(invalid(&"the file contains no job"));
+    }
+    for file in &mut files {
+        file.trust = crate::encryption::trust_or_default(&file.trust, default_trust, file.public);
     }
     let base = path.parent().unwrap_or(Path::new(""));
     let positions_by_name: BTreeMap<&str, u32> =

@@ -8,11 +8,9 @@ use crate::{
     client::Client,
     encryption::TrustedOwner,
     error::{Error, Result},
-    market,
 };
 use matrixai_encryption::Cipher;
-use matrixai_proto::{envelope::Signer, v1};
-use matrixai_protocol::encryption::{KEYS_PER_COMMAND_MAX, TRUSTED_OWNERS_MAX};
+use matrixai_proto::envelope::Signer;
 
 /// Returns the owners that a job trusts and its new key, which are both empty without `trust`. Refuses the options that
 /// would show data to anybody else.
@@ -20,8 +18,7 @@ pub(super) fn of(spec: &ArraySpec) -> Result<(Vec<TrustedOwner>, Cipher)> {
     if spec.trust.is_empty() {
         return Ok(Default::default());
     }
-    let owners: Vec<TrustedOwner> =
-        spec.trust.iter().map(|text| text.parse()).collect::<Result<_>>()?;
+    let owners = TrustedOwner::parse_all(&spec.trust)?;
     let conflicts = [
         (spec.public, "--public", "everybody reads a public job"),
         (
@@ -29,7 +26,6 @@ pub(super) fn of(spec: &ArraySpec) -> Result<(Vec<TrustedOwner>, Cipher)> {
             "--tolerance",
             "the coordinators cannot compare encrypted numbers",
         ),
-        (spec.wasm.is_some(), "--wasm", "the coordinators replay its disputed tasks"),
         (
             spec.inputs.iter().any(crate::catalog::is_reference),
             "a listing that is sold by use",
@@ -49,9 +45,7 @@ pub(super) fn of(spec: &ArraySpec) -> Result<(Vec<TrustedOwner>, Cipher)> {
     if !spec.runs_program() {
         return Err(Error::usage("--trust needs a program: put it after --"));
     }
-    if owners.len() > TRUSTED_OWNERS_MAX {
-        return Err(Error::usage(format!("a job can trust at most {TRUSTED_OWNERS_MAX} owners")));
-    }
+
     if spec.rent.is_some() && owners.iter().all(TrustedOwner::is_self) {
         return Err(Error::usage(
             "with `--trust self` only your own machines run the job, so nothing can be rented",
@@ -70,28 +64,10 @@ pub(super) async fn seal(
     if !array.cipher.has_key() {
         return Ok(());
     }
-    client.require_encryption().await?;
-    let mut machines = client.trusted_machines(signer, &array.trusted, &[]).await?;
-    if machines.keys.is_empty() {
-        return Err(Error::refused("the trusted owners have no machine that can run encrypted jobs").named("no_machines").with_hint(
-            ": they must enrol a machine with a current worker. If it was enrolled before the cluster had encryption, its owner must also run `matrixai machine confirm`",
-        ));
-    }
+    let machines = client.eligible_machines(signer, &array.trusted).await?;
     array.key_holders = machines.keys.len();
-    // The other machines get the key once the job has an id.
-    machines.keys.insert(0, signer.public_key().into());
-    machines.keys.truncate(KEYS_PER_COMMAND_MAX);
-    let owners =
-        Vec::from_iter(machines.owners.iter().map(|id| format!("\"{}\"", hex::encode(id))))
-            .join(", ");
-    array.restrict(&market::all_of(&[
-        format!("owner in [{owners}]"),
-        "encryption == \"yes\"".to_owned(),
-    ]));
-    array.command.trust = Some(v1::Trust {
-        owners: machines.owners,
-        keys: client.seal_job_key(&array.cipher, signer, &machines.keys),
-    });
+    array.restrict(&machines.condition());
+    array.command.trust = Some(client.trust_for(&array.cipher, signer, machines));
     Ok(())
 }
 

@@ -36,7 +36,7 @@ impl Client {
             return Ok(known);
         }
         let job = self.job(id).await?;
-        let (opened, sender) = self.array_key(&job.array.unwrap_or_default()).await?;
+        let (opened, sender) = self.trusted_key(job.encryption()).await?;
         if !opened.1 && !self.account_keys(&job.owner, &job.owner).await?.contains(&sender) {
             return Err(Error::refused(
                 "the job's key was not sealed by a key that provably belongs to its owner",
@@ -56,14 +56,14 @@ impl Client {
 
     /// Opens the key of an array job, and returns it with the public key of its sender.
     pub(crate) async fn array_key(&self, array: &v1::Array) -> Result<(OpenedKey, Vec<u8>)> {
-        let Some(trust) = &array.trust else { return Ok(((Cipher::default(), true), Vec::new())) };
+        self.trusted_key(array.trust.as_ref()).await
+    }
+
+    async fn trusted_key(&self, trust: Option<&v1::Trust>) -> Result<(OpenedKey, Vec<u8>)> {
+        let Some(trust) = trust else { return Ok(((Cipher::default(), true), Vec::new())) };
         let (opened, sender) =
             self.open_key("job", &trust.keys, KeyPurpose::Job(&self.cluster_id())).await?;
-        let is_named = array
-            .custody
-            .as_ref()
-            .zip(opened.0.vault())
-            .is_some_and(|(custody, vault)| custody.vault == vault);
+        let is_named = opened.0.vault().is_some_and(|vault| trust.vault == vault);
         if is_named { Ok((opened, sender)) } else { Err(Tampered.into()) }
     }
 
@@ -80,7 +80,7 @@ impl Client {
         if is_own { Ok(cipher) } else { Err(Tampered.into()) }
     }
 
-    async fn open_key(
+    pub(super) async fn open_key(
         &self,
         what: &str,
         sealed: &[v1::SealedKey],

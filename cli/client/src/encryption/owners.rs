@@ -1,5 +1,6 @@
 //! Finds the machines of the owners that a job trusts, verifies their keys, and seals keys to them and to readers.
 
+use crate::market::all_of;
 use crate::{
     ask,
     client::{Client, rpc::refusal},
@@ -8,6 +9,7 @@ use crate::{
     observer::Notice,
     state::JobState,
 };
+use matrixai_encryption::training_subject;
 use matrixai_encryption::{
     Cipher, KeyPurpose,
     ownership::{AccountKeys, seal_former_key},
@@ -16,6 +18,7 @@ use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
+use matrixai_protocol::encryption::TRUSTED_OWNERS_MAX;
 use matrixai_protocol::{
     encryption::{KEY_HOLDERS_MAX, KEYS_PER_COMMAND_MAX},
     ids::machine_id,
@@ -36,6 +39,16 @@ pub struct TrustedOwner(
 );
 
 impl TrustedOwner {
+    /// Parses the owners that a job trusts.
+    pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<Self>> {
+        if texts.len() > TRUSTED_OWNERS_MAX {
+            return Err(Error::usage(format!(
+                "a job can trust at most {TRUSTED_OWNERS_MAX} owners"
+            )));
+        }
+        texts.iter().map(|text| text.parse()).collect()
+    }
+
     /// Returns whether this is the buyer's own account.
     pub const fn is_self(&self) -> bool {
         self.0.is_empty()
@@ -59,6 +72,15 @@ impl FromStr for TrustedOwner {
     }
 }
 
+/// Returns the owners that a job trusts: those given, or else the default unless the job is public. `none` names nobody.
+pub fn trust_or_default(given: &[String], default: &[String], is_public: bool) -> Vec<String> {
+    match given {
+        [only] if only == "none" => Vec::new(),
+        [] if !is_public => default.to_vec(),
+        given => given.to_vec(),
+    }
+}
+
 /// The accounts that a job trusts, and the public keys of their verified machines, with those that are online first.
 #[derive(Debug, Default)]
 pub(crate) struct TrustedMachines {
@@ -66,7 +88,48 @@ pub(crate) struct TrustedMachines {
     pub(crate) keys: Vec<Vec<u8>>,
 }
 
+impl TrustedMachines {
+    /// Returns the query that selects these machines.
+    pub(crate) fn condition(&self) -> String {
+        let owners =
+            Vec::from_iter(self.owners.iter().map(|id| format!("\"{}\"", hex::encode(id))))
+                .join(", ");
+        all_of(&[format!("owner in [{owners}]"), "encryption == \"yes\"".to_owned()])
+    }
+}
+
 impl Client {
+    /// Lists the machines that could run a new job of these owners, and fails if there is none.
+    pub(crate) async fn eligible_machines(
+        &self,
+        signer: &Signer,
+        owners: &[TrustedOwner],
+    ) -> Result<TrustedMachines> {
+        self.require_encryption().await?;
+        let machines = self.trusted_machines(signer, owners, &[]).await?;
+        if machines.keys.is_empty() {
+            return Err(Error::refused("the trusted owners have no machine that can run encrypted jobs").named("no_machines").with_hint(
+": they must enrol a machine with a current worker. If it was enrolled before the cluster had encryption, its owner must also run `matrixai machine confirm`"));
+        }
+        Ok(machines)
+    }
+
+    /// Seals a new job's key to its owner and to as many machines as one command holds. The others get it once the job has an id.
+    pub(crate) fn trust_for(
+        &self,
+        cipher: &Cipher,
+        signer: &Signer,
+        mut machines: TrustedMachines,
+    ) -> v1::Trust {
+        machines.keys.insert(0, signer.public_key().into());
+        machines.keys.truncate(KEYS_PER_COMMAND_MAX);
+        v1::Trust {
+            owners: machines.owners,
+            keys: self.seal_job_key(cipher, signer, &machines.keys),
+            ..Default::default()
+        }
+    }
+
     /// Checks that the cluster stores sealed keys. An older coordinator would ignore them.
     pub(crate) async fn require_encryption(&self) -> Result<()> {
         if self.policy().await?.rules_version >= RULES_WITH_ENCRYPTION {
@@ -192,9 +255,8 @@ impl Client {
     /// Fails if the job is not encrypted, has ended or belongs to another account.
     pub async fn grant_key(&self, signer: &Signer, id: &[u8]) -> Result<usize> {
         let (cipher, job) = (self.own_job_cipher(id).await?, self.job(id).await?);
-        let array = job
-            .array
-            .as_ref()
+        let trust = job
+            .encryption()
             .filter(|_| cipher.has_key())
             .ok_or_else(|| Error::usage("this job is not encrypted, so it has no key"))?;
         if !JobState::of(&job).is_open() {
@@ -202,10 +264,26 @@ impl Client {
                 .with_hint(": `matrixai job retry` gives the key to all current machines")
                 .named("job_closed"));
         }
-        // The ledger's list of owners is only a coordinator's word, whereas the bundle is authenticated.
-        let owners = Vec::from_iter(
-            self.decrypt_bundle(&cipher, array).await?.trusted.into_iter().map(TrustedOwner),
-        );
+        // The ledger's list of owners is only a coordinator's word, whereas the bundle and the terms are authenticated.
+        let trusted = match (&job.array, &job.spec) {
+            (Some(array), _) if trust.terms.is_empty() => {
+                self.decrypt_bundle(&cipher, array).await?.trusted
+            }
+            (Some(array), _) => {
+                cipher
+                    .decrypt_terms(&array.custody.clone().unwrap_or_default().bundle, &trust.terms)?
+                    .trusted
+            }
+            (None, spec) => {
+                cipher
+                    .decrypt_terms(
+                        &training_subject(&spec.clone().unwrap_or_default()),
+                        &trust.terms,
+                    )?
+                    .trusted
+            }
+        };
+        let owners = Vec::from_iter(trusted.into_iter().map(TrustedOwner));
         let machines = self.trusted_machines(signer, &owners, id).await?.keys;
         for some in machines.chunks(KEYS_PER_COMMAND_MAX) {
             self.submit_one(

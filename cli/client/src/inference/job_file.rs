@@ -65,6 +65,12 @@ pub struct InferenceOrder {
     pub verifiers: Option<String>,
     /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
     pub own_machines: bool,
+    /// The owners for whose machines the batch is encrypted: `self`, full account ids or public keys.
+    #[serde(default)]
+    pub trust: Vec<String>,
+    /// Whether a dispute may show the inputs of the disputed step to the coordinators.
+    #[serde(default)]
+    pub disclose: bool,
 }
 
 impl InferenceFile {

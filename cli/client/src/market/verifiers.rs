@@ -1,6 +1,7 @@
 //! The query that a job's verifiers must match. A verifier reads the job's data, so the query with
 //! which the user restricts the job's machines also restricts its verifiers by default.
 
+use crate::encryption::ModelEncryption;
 use crate::{Client, Error, Notice, Result};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,9 @@ pub struct VerifierQuery {
     #[serde(rename = "where")]
     placement: Option<String>,
     verifiers: Option<String>,
+    /// Whether both queries include the condition of `--trust`.
+    #[serde(skip)]
+    is_trusted: bool,
 }
 
 impl VerifierQuery {
@@ -21,7 +25,18 @@ impl VerifierQuery {
     /// an unset variable in a script cannot admit every machine.
     pub fn new(placement: Option<&str>, verifiers: Option<&str>) -> Self {
         let given = |text: Option<&str>| text.filter(|of| !of.trim().is_empty()).map(str::to_owned);
-        Self { placement: given(placement), verifiers: given(verifiers) }
+        Self { placement: given(placement), verifiers: given(verifiers), is_trusted: false }
+    }
+
+    /// Restricts both queries to the trusted owners of an encrypted job. Doing so twice changes nothing.
+    #[must_use]
+    pub fn among_trusted(&self, encryption: &ModelEncryption) -> Self {
+        let restricted = |query: &str| encryption.restricted(query);
+        Self {
+            placement: Some(restricted(self.placement().unwrap_or_default())),
+            verifiers: self.explicit().map(restricted),
+            is_trusted: true,
+        }
     }
 
     /// Returns the query that verifiers must match. It is empty if the user gave neither option.
@@ -47,6 +62,9 @@ impl VerifierQuery {
     /// Returns the refusal of a job for which this query leaves no verifier. It has the name
     /// `no_machines`.
     pub fn refusal(&self) -> Error {
+        if self.is_trusted {
+            return Error::refused("no machine could verify this job, because verifiers read its data, and no available machine of a second trusted owner matches its queries").with_hint(": name another owner with --trust").named("no_machines");
+        }
         let (option, remedy) = match self.verifiers {
             Some(_) => ("--verifiers", "admit a machine of another owner with `--verifiers QUERY`"),
             None => ("--where", "name the machines that may verify it with `--verifiers QUERY`"),

@@ -81,6 +81,7 @@ impl Evaluation {
     /// for other jobs, and for a reader who may not see the data, since the rest of the receipt is
     /// public.
     pub async fn fetch(client: &Client, job: &v1::Job) -> Option<Self> {
+        let (client, job) = &client.open_model_job(job).await.ok()?;
         let spec = job
             .spec
             .as_ref()

@@ -8,6 +8,7 @@
 use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
 use crate::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_encryption::HashMask;
 use matrixai_proto::{
     bounded::Described,
     envelope::{self, ATTESTATION, INFERENCE_ATTESTATION},
@@ -26,6 +27,7 @@ use tonic::{Request, Response, Status, transport::Channel};
 const GENESIS: &str = "proof/genesis.pb";
 const RECORD: &str = "proof/job.pb";
 const SIGNATURES: &str = "proof/signatures.json";
+const MASK: &str = "proof/mask.key";
 /// The maximum size of the genesis and of the list of signatures.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// How long to wait for signatures. `STRAGGLERS_WAIT` is the extra wait once a majority has signed,
@@ -62,10 +64,14 @@ pub struct SignedRecord {
     record: Vec<u8>,
     /// Each coordinator's signature on the record, by its public key. Both are hex-encoded.
     signatures: BTreeMap<String, String>,
+    /// The mask on the record's hashes, if the job is encrypted. It needs no signature, because no other key turns the
+    /// signed values into the hashes of the proof's files.
+    pub mask: HashMask,
 }
 
 impl SignedRecord {
-    /// Collects signatures from all coordinators, and skips those that do not answer in time.
+    /// Collects signatures from all coordinators, and skips those that do not answer in time. For an encrypted job,
+    /// `client` must come from [`Client::open_model_job`].
     ///
     /// A record still changes after its job has closed, for example when state roots are attested. The
     /// coordinators are therefore asked again while they sign different records and none has a majority.
@@ -93,6 +99,7 @@ impl SignedRecord {
             genesis: genesis.clone(),
             record: record.to_vec(),
             signatures: BTreeMap::new(),
+            mask: client.mask(),
         };
         let mut records = vec![unsigned(&first.payload)];
         records[0].add(&first);
@@ -135,7 +142,11 @@ impl SignedRecord {
         let signatures = serde_json::from_slice(&directory.read(SIGNATURES, SMALL_BYTES_MAX)?);
         let signatures = signatures
             .map_err(|error| unproven(format!("`{SIGNATURES}` is malformed: {error}")))?;
-        Ok(Self { kind, genesis, record, signatures })
+        let disclosure =
+            if directory.has(MASK) { directory.read(MASK, SMALL_BYTES_MAX)? } else { Vec::new() };
+        let mask = HashMask::from_disclosure(&disclosure)
+            .map_err(|_| unproven(format!("`{MASK}` is malformed")))?;
+        Ok(Self { kind, genesis, record, signatures, mask })
     }
 
     /// Writes the record into the subdirectory `proof` of a directory.
@@ -146,6 +157,12 @@ impl SignedRecord {
         let directory = ModelDirectory(directory.to_owned());
         directory.write(GENESIS, &self.genesis)?;
         directory.write(RECORD, &self.record)?;
+        if self.mask.has_key() {
+            directory.write(MASK, self.mask.disclosure())?;
+        } else {
+            // The directory may have held the proof of an encrypted job before.
+            std::fs::remove_file(directory.0.join(MASK)).ok();
+        }
         let signatures = matrixai_views::sorted(serde_json::json!(self.signatures));
         directory.write(SIGNATURES, format!("{signatures:#}\n").as_bytes())
     }

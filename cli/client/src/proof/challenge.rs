@@ -13,7 +13,7 @@ use matrixai_proof::{
     ConditionKind,
     audit::{self, ProofAuditor, ProofError, Transcript},
 };
-use matrixai_proto::v1::{self, open_dispute::Claim};
+use matrixai_proto::v1::open_dispute::Claim;
 use std::{collections::BTreeMap, path::Path};
 
 /// Recomputes a training as `proof verify` does, and returns the first result that differs. The call
@@ -28,13 +28,13 @@ pub fn find_difference(
 ) -> Result<Option<Challenge>> {
     let directory = ModelDirectory(directory.to_owned());
     let signed = SignedRecord::read(&directory.0, RecordKind::Training)?;
-    let transcript = transcript::of(signed.cluster_id(), &signed.job::<v1::Job>()?)?;
+    let transcript = transcript::of(&signed)?;
     let (spec, evidence) = (&transcript.context.spec, directory.evidence());
     if spec.sync.is_step() {
         let text = "the gradients of a step-synchronous job can be disputed only while it runs";
         return Err(Error::refused(text).named("cannot_dispute"));
     }
-    transcript.check_chain()?;
+    transcript::check_chain(&signed)?;
     let mut model = ProvenModel::open(&directory, &transcript, &evidence, HubAccess::Online)?;
     let mut recomputed = Vec::new();
     let result = match first_flaw(&transcript, model.auditor(), depth, observer, &mut recomputed) {

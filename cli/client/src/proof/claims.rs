@@ -40,7 +40,7 @@ impl ProofClaims {
         let (receipt, signed) =
             (receipt::read(&directory)?, SignedRecord::read(&directory.0, RecordKind::Training)?);
         let job: v1::Job = signed.job()?;
-        let transcript = transcript::of(signed.cluster_id(), &job)?;
+        let transcript = transcript::of(&signed)?;
         let curves = audit::curves(&transcript, &directory.evidence())?;
         Ok(Self { receipt, job, transcript, curves, directory })
     }

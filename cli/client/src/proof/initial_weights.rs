@@ -33,6 +33,10 @@ pub(super) async fn store(
             let (source, path) = (source.clone(), path.clone());
             drop(tokio::task::spawn_blocking(move || copy_if_absent(&source, &path)).await);
         }
+        if client.names().has_key() {
+            client.download_to(&file.sha256, file.bytes, &path).await?;
+            continue;
+        }
         let wanted = OutputFile {
             path: name,
             bytes: file.bytes,

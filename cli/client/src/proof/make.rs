@@ -71,6 +71,7 @@ pub async fn make_with_local_weights(
         return Err(Error::refused(reason).named("no_proof"));
     }
     crate::storage::refuse_deleted(job)?;
+    let client = &client.open_model_job(job).await?.0;
     let (directory, signed) = (
         ModelDirectory(directory.to_owned()),
         SignedRecord::collect(client, &job.id, RecordKind::Training).await?,
@@ -78,7 +79,7 @@ pub async fn make_with_local_weights(
     if let Err(error) = signed.check(&TrustAnchor::default()) {
         client.observer().notice(Notice::TooFewSignatures(error));
     }
-    let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
+    let transcript = transcript::of(&signed)?;
     let language = transcript.context.spec.language();
     if language.is_some() {
         mark_output_directory(&directory.0)

@@ -1,5 +1,6 @@
 //! Converts the ledger's record of a training job into the transcript that an audit reads.
 
+use super::{SignedRecord, unproven};
 use matrixai_proof::audit::{PassedCheck, ProofError, RecordedChecks, Transcript};
 use matrixai_proto::{convert::BadMessage, v1};
 use matrixai_protocol::{Hash, spec::TrainingSpec};
@@ -9,8 +10,23 @@ use matrixai_training::{
 };
 
 /// Builds and validates the transcript of a training job, which is the form of its ledger record
-/// that an audit reads.
-pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofError> {
+/// that an audit reads. It has the real hashes of an encrypted job.
+pub(super) fn of(signed: &SignedRecord) -> crate::Result<Transcript> {
+    let job: v1::Job = signed.job()?;
+    if job.trust.as_ref().map(|trust| &trust.vault[..])
+        != signed.mask.vault().as_ref().map(|vault| &vault[..])
+    {
+        return Err(unproven("`proof/mask.key` is missing or belongs to another job"));
+    }
+    Ok(of_job(signed.cluster_id(), &signed.mask.removed(job))?)
+}
+
+/// Checks the chain of checkpoints, which the ledger has computed from masked hashes if the job is encrypted.
+pub(super) fn check_chain(signed: &SignedRecord) -> crate::Result<()> {
+    Ok(of_job(signed.cluster_id(), &signed.job()?)?.check_chain()?)
+}
+
+fn of_job(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofError> {
     let malformed = |error: BadMessage| ProofError::Malformed(error.to_string());
     let (proof, counted) =
         (job.proof.clone().unwrap_or_default(), job.accuracy.unwrap_or_default());

@@ -153,9 +153,9 @@ impl Verification {
         if !settlement::is_accepted(&job) {
             return Err(unproven("the cluster did not accept the training"));
         }
-        let transcript = transcript::of(signed.cluster_id(), &job)?;
+        let transcript = transcript::of(signed)?;
         self.job = Some(hex::encode(&job.id));
-        transcript.check_chain()?;
+        transcript::check_chain(signed)?;
         self.confirm(
             "chain",
             format!("{} leaves lead to the committed root", transcript.checkpoints.len()),
@@ -172,6 +172,9 @@ impl Verification {
                 "each machine's share matches the segments recorded under its key",
             );
             settlement::check_verifiers(&job, &transcript)?;
+        }
+        if let Some(text) = matrixai_views::undisclosed_disputes_text(&job) {
+            self.skip("disputes", text);
         }
         let unchecked = transcript.unchecked_segments();
         let has_verifiers = unchecked.is_empty() || unchecked.len() < transcript.replays.len();

@@ -1,6 +1,7 @@
 //! The options for renting a training job's machines, which are also the `[order]` section of a
 //! language model's job file.
 
+use crate::encryption::TrustOptions;
 use crate::{duration, market::VerifierQuery};
 use serde::{Deserialize, Deserializer};
 
@@ -34,6 +35,10 @@ pub struct RentalOptions {
     pub outer_rate: Option<f64>,
     /// The momentum of the outer optimiser.
     pub outer_momentum: Option<f64>,
+    /// The owners for whose machines the job is encrypted: `self`, full account ids or public keys.
+    pub trust: Vec<String>,
+    /// Whether a dispute may show the inputs of the disputed step to the coordinators.
+    pub disclose: bool,
 }
 
 impl RentalOptions {
@@ -42,11 +47,17 @@ impl RentalOptions {
         VerifierQuery::new(self.query.as_deref(), self.verifiers.as_deref())
     }
 
+    /// Returns the options that encrypt the job.
+    pub fn trust_options(&self) -> TrustOptions {
+        TrustOptions { trust: self.trust.clone(), disclose: self.disclose }
+    }
+
     /// Returns the flag of an option that is set and applies only to training in rounds.
     pub(super) fn rounds_flag(&self) -> Option<&'static str> {
         (self.rounds.map(|_| "--rounds"))
             .or(self.outer_rate.map(|_| "--outer-rate"))
             .or(self.outer_momentum.map(|_| "--outer-momentum"))
+            .or(self.disclose.then_some("--disclose"))
     }
 }
 

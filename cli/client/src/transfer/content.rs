@@ -3,6 +3,7 @@
 
 use super::progress::Progress;
 use futures::{StreamExt as _, stream};
+use matrixai_encryption::NamedArtifact;
 use matrixai_proto::{
     artifacts,
     v1::{self, artifacts_client::ArtifactsClient, put_request::Part},
@@ -22,7 +23,12 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Debug, Clone)]
 pub(super) enum Content {
     Memory(Arc<Vec<u8>>),
-    File { file: Arc<File>, size: u64 },
+    File {
+        file: Arc<File>,
+        size: u64,
+    },
+    /// A file that is encrypted as it is sent.
+    Named(Arc<NamedArtifact>),
 }
 
 impl Content {
@@ -31,6 +37,18 @@ impl Content {
         match self {
             Self::Memory(bytes) => bytes.len() as u64,
             Self::File { size, .. } => *size,
+            Self::Named(artifact) => artifact.stored_bytes(),
+        }
+    }
+
+    /// Reads the chunk at `offset` of content that is not in memory. Returns `None` at its end.
+    async fn read_from(self, offset: u64) -> io::Result<Option<Vec<u8>>> {
+        match self {
+            Self::File { file, size } => read_chunk(file, offset, size).await,
+            Self::Named(artifact) if offset < artifact.stored_bytes() => {
+                tokio::task::spawn_blocking(move || artifact.read_from(offset).map(Some)).await?
+            }
+            Self::Named(_) | Self::Memory(_) => Ok(None),
         }
     }
 
@@ -42,25 +60,20 @@ impl Content {
         header: v1::PutHeader,
         progress: Progress,
     ) -> io::Result<Result<v1::PutReply, Status>> {
-        let (file, size) = match self {
-            Self::Memory(bytes) => {
-                let on_progress = move |offset| progress.sent_to(offset);
-                return Ok(
-                    artifacts::upload(channel, header, bytes, CHUNK_BYTES, on_progress).await
-                );
-            }
-            Self::File { file, size } => (file, size),
-        };
+        if let Self::Memory(bytes) = self {
+            let on_progress = move |offset| progress.sent_to(offset);
+            return Ok(artifacts::upload(channel, header, bytes, CHUNK_BYTES, on_progress).await);
+        }
         let failure = Arc::new(OnceLock::new());
         // A request stream cannot carry an error, so a failed read ends the stream early.
         let chunks = stream::unfold(
-            (header.offset, file, progress, Arc::clone(&failure)),
-            move |(offset, file, progress, failure)| async move {
-                match read_chunk(Arc::clone(&file), offset, size).await.transpose()? {
+            (header.offset, self, progress, Arc::clone(&failure)),
+            move |(offset, content, progress, failure)| async move {
+                match content.clone().read_from(offset).await.transpose()? {
                     Ok(chunk) => {
                         let end = offset + chunk.len() as u64;
                         progress.sent_to(end);
-                        Some((Part::Data(chunk), (end, file, progress, failure)))
+                        Some((Part::Data(chunk), (end, content, progress, failure)))
                     }
                     Err(error) => {
                         failure.get_or_init(|| error);

@@ -142,13 +142,18 @@ async fn submit(
     client
         .disputes(v1::ListDisputesRequest { job: challenge.job.into(), ..Default::default() })
         .await?;
-    if client.job(&challenge.job).await?.owner != client.own_account(signer).await? {
+    let job = client.job(&challenge.job).await?;
+    if job.owner != client.own_account(signer).await? {
         return Err(
             Error::refused("only the job's owner can challenge its results").named("not_your_job")
         );
     }
+    if job.encryption().is_some_and(|trust| !trust.discloses) {
+        return Err(Error::refused("a result is wrong, but no referee may examine it, because the job is encrypted and was submitted without --disclose").named("cannot_dispute"));
+    }
+    let (writer, _) = client.open_model_job(&job).await?;
     for input in &challenge.uploads {
-        client.upload(signer, input.bytes(), Readers::Job(challenge.job)).await?;
+        writer.upload(signer, input.bytes(), Readers::Job(challenge.job)).await?;
     }
     let command = v1::OpenDispute {
         job: challenge.job.into(),

@@ -53,6 +53,7 @@ pub(super) async fn play(
     let Challenge { job, mut inputs, uploads, .. } = challenge;
     inputs.extend(uploads.into_iter().map(|file| (sha256(&[file.bytes()]), file)));
     let mut dispute = client.dispute(&hex::encode(id)).await?;
+    let (reader, _) = client.open_model_job(&client.job(&job).await?).await?;
     let program =
         std::env::current_exe().map_err(|error| Error::local("find this program", error))?;
     let machine = Computer::new(
@@ -61,11 +62,15 @@ pub(super) async fn play(
     );
     let inputs = BuyerInputs {
         files: Mutex::new(inputs),
-        client: client.clone(),
+        client: reader.clone(),
         runtime: Handle::current(),
     };
-    let mut player =
-        Player::new(dispute.case.clone().unwrap_or_default(), Box::new(inputs), machine);
+    let mut player = Player::new(
+        reader.mask().removed(dispute.case.clone().unwrap_or_default()),
+        Box::new(inputs),
+        machine,
+    );
+    player.mask = reader.mask();
     while dispute.stage != "closed"
         && (until_closed || dispute.verdict.is_empty() || is_resumed(&dispute))
     {

@@ -7,6 +7,7 @@ use crate::{
     language::{line, market, rented::RentedModel, served::ServedModels},
     output::{self, Format},
 };
+use matrixai_client::encryption::TrustOptions;
 use matrixai_client::{Error, Result, catalog::royalty_limit};
 use matrixai_gateway::{
     GatewayDirectory, ModelEntry, ModelOptions, ModelState, RentalEntry, models_table, now_ms,
@@ -32,7 +33,12 @@ pub(super) async fn add(
     directory: &GatewayDirectory,
     args: &AddModelArgs,
 ) -> Result<()> {
-    if !args.served.here && args.market.daily_budget.is_none() && !args.market.own_machines {
+    let trust = trust_of(context, args);
+    if !args.served.here
+        && args.market.daily_budget.is_none()
+        && !args.market.own_machines
+        && !trust.is_only_self()
+    {
         return Err(Error::usage(
             "give --daily-budget to rent machines, --own-machines to use yours, or --here to run the model on the gateway's host",
         ));
@@ -98,12 +104,14 @@ fn with_absolute_paths(mut options: ModelOptions) -> Result<ModelOptions> {
 
 /// Plans the model's machines and completes its entry. Returns whether the plan is to be carried out.
 async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry) -> Result<bool> {
-    let given = &args.market;
+    let (given, trust) = (&args.market, trust_of(context, args));
     let mut rental = RentalEntry {
         plan: FleetPlan::default(),
         query: given.query.clone(),
         verifiers: given.verifiers.clone(),
-        uses_own_machines: given.own_machines,
+        uses_own_machines: given.own_machines
+            || trust.is_only_self() && given.daily_budget.is_none(),
+        encryption: Some(trust).filter(|trust| *trust != TrustOptions::default()),
         replicas_min: given.min_replicas,
         replicas_max: given.max_replicas.unwrap_or(REPLICAS_MAX_DEFAULT.max(given.min_replicas)),
         idle_s: given.idle_s,
@@ -147,6 +155,7 @@ async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry)
     }
     let (own_machines, yes) = (given.own_machines, given.yes);
     let approval = ModelMarketArgs {
+        encryption: Default::default(),
         budget: None,
         stages: None,
         query: None,
@@ -251,4 +260,9 @@ pub(super) fn remove(directory: &GatewayDirectory, name: &str, format: Format) -
         format!("The model {name} was removed.")
     });
     Ok(())
+}
+
+fn trust_of(context: &CliContext, args: &AddModelArgs) -> TrustOptions {
+    let given = &args.market.encryption;
+    TrustOptions { trust: context.trust(&given.trust, false), disclose: given.disclose }
 }

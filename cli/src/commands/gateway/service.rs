@@ -121,6 +121,7 @@ pub(super) fn terms_of(rental: &RentalEntry, stages: Option<u32>) -> MarketTerms
         machines: Some(1),
         stages,
         uses_own_machines: rental.uses_own_machines,
+        trust: rental.encryption.clone().unwrap_or_default(),
         ..MarketTerms::default()
     }
 }
@@ -139,7 +140,8 @@ async fn load_rented(
     // Older workers would share cached prefixes between keys.
     model.terms.require_current_workers();
     let store = FleetStore::new(directory, Arc::clone(&model.source));
-    let mut pinned = store.pin(model.source.describe(model.context), &buyer.account)?;
+    let mut pinned =
+        store.pin(model.source.describe(model.context), &buyer.account, &model.terms)?;
     if stages.last().map(|last| last.end) != Some(pinned.model.all_layers().end) {
         return Err(Error::usage("the model's files have another number of layers now")
             .with_hint(": remove the model and add it again"));

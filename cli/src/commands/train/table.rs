@@ -46,6 +46,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
         return Err(Error::usage(reason));
     }
     let mut options = options(args, label);
+    options.rental.trust = context.trust(&options.rental.trust, options.public);
     let buyer = buyer(context).await;
     if let Some((client, signer)) = &buyer {
         let market = MarketSnapshot::for_options(client, signer, &options).await?;
@@ -71,6 +72,14 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     cluster::follow_job(context, &client, &id, directory.as_deref(), None).await
 }
 
+/// Reads the job file of a table, and applies the context's default of `trust`.
+pub(crate) fn table_job(context: &CliContext, file: &Path, text: &str) -> Result<TableJob> {
+    let job = TableJob::from_job_file(file, text, &inputs::reader())?;
+    let mut options = job.trust().clone();
+    options.trust = context.trust(&options.trust, job.public);
+    job.with_trust(options)
+}
+
 /// Implements `job plan FILE` for a job that trains on a table.
 pub(crate) async fn plan_job(context: &CliContext, job: &TableJob) -> Result<()> {
     // A job that cannot be planned fails here, without waiting for a cluster.
@@ -88,7 +97,9 @@ async fn buyer(context: &CliContext) -> Option<(Client, Signer)> {
 /// Plans a job on the market, or without one if there is no connection.
 async fn plan(buyer: Option<&(Client, Signer)>, job: &TableJob) -> Result<TablePlan> {
     let Some((client, signer)) = buyer else { return job.plan(None) };
-    job.plan(MarketSnapshot::for_job(client, signer, job).await?.as_ref())
+    let mut job = job.clone();
+    job.resolve_trust(client, signer).await?;
+    job.plan(MarketSnapshot::for_job(client, signer, &job).await?.as_ref())
 }
 
 /// Prints the plan, and fails as submitting would.

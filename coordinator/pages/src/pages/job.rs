@@ -238,6 +238,10 @@ fn actions(
     let download = match (&job.array, agent) {
         _ if !has_result => Html::default(),
         (Some(_), _) if open => Html::default(),
+        (None, false) if job.trust.is_some() => html(
+            "<p>This job is encrypted, so only <code>matrixai proof make</code> and <code>matrixai open</code> can download its model.</p>",
+            &[],
+        ),
         (None, _) if is_unproven(job) => link("Download the unverified model"),
         (Some(_), true) => link("Download all files"),
         // When a coordinator serves the page, each output file is linked from its task instead.

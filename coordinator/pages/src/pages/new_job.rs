@@ -371,11 +371,7 @@ fn further_fields(values: &Form, is_wasm: bool, can_verify: bool) -> Html {
             input("Cores per task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
             input("GPUs per task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
             if can_verify { verification_form::tolerance_field(values) } else { Html::default() },
-            input(
-                "Trusted owners, to encrypt the job (self, or full account ids)",
-                field("trust"),
-                "spellcheck=\"false\"",
-            ),
+            verification_form::trust_field(field("trust")),
         ]));
         "Name, number of tasks and other settings"
     };
@@ -439,6 +435,7 @@ fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
         if any_machine { machines } else { Html::default() },
         // A selected machine cannot verify itself, so the job needs other machines as verifiers.
         verification_form::verifiers_field(if any_machine { "" } else { "true" }),
+        verification_form::trust_field(("trust", "")),
         widgets::amount("Spending limit in MAI", ("budget", DEFAULT_BUDGET)),
     ])
 }

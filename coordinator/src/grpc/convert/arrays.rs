@@ -43,6 +43,7 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         closed: closed.to_owned(),
         fault: fault.to_owned(),
         private: state.output_scope(row.id).is_some(),
+        undisclosed_disputes: state.undisclosed_disputes(row.id) as u32,
         deleted_ms: state.deletion(row.id.0).map_or(0, |of| of.at_ms),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         array: Some(array_details(state, row, whole || is_interactive_container(state, row))),
@@ -110,10 +111,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         }),
         custody: state.custody(row.id).map(Into::into),
         unsaved_volumes: state.unsaved_volumes(row.id).map(|volume| volume.name.clone()).collect(),
-        trust: state.trusted_owners(row.id).map(|owners| v1::Trust {
-            owners: owners.iter().map(|of| of.0.into()).collect(),
-            keys: state.account_keys(row.id).map(Into::into).collect(),
-        }),
+        trust: state.trust(row.id),
         verification: super::verification::summary(state, row.id)
             .filter(|_| state.reruns(row.id).is_none()),
         reruns: super::verification::reruns(state, row.id),

@@ -116,6 +116,8 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         steps: state.step_summary(row.id).map(step_state),
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
+        trust: state.trust(row.id),
+        undisclosed_disputes: state.undisclosed_disputes(row.id) as u32,
         deleted_ms: state.deletion(row.id.0).map_or(0, |of| of.at_ms),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         owner: row.owner.0.to_vec(),

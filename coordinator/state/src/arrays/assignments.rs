@@ -39,7 +39,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
         volumes: state.granted_volumes(job),
-        key: state.machine_key(job, lease.machine).cloned().map(Box::new),
+
         agreement: state
             .machines
             .get(&lease.machine)
@@ -65,7 +65,12 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         checkpoints,
         verified: state.reruns(job).is_some(),
     };
-    Some(Assignment { key: format!("array/{job}/{attempt}"), deadline_ms: lease.deadline_ms, task })
+    Some(Assignment {
+        encryption: None,
+        key: format!("array/{job}/{attempt}"),
+        deadline_ms: lease.deadline_ms,
+        task,
+    })
 }
 
 /// Builds the assignment message that tells a verifier to run a sampled task again.
@@ -80,7 +85,7 @@ pub(super) fn rerun_assignment(
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
         volumes: state.granted_volumes(job),
-        key: state.machine_key(job, verifier.id).cloned().map(Box::new),
+
         agreement: verifier.agreement,
         job,
         owner: row.owner,
@@ -105,7 +110,7 @@ pub(super) fn rerun_assignment(
     };
     let task = Task::Rerun { check: number, attempt: check.attempt, task: Box::new(task) };
     let key = format!("rerun/{job}/{number}/{}", check.attempt);
-    Some(Assignment { key, deadline_ms: check.due_ms, task })
+    Some(Assignment { encryption: None, key, deadline_ms: check.due_ms, task })
 }
 
 /// Builds the request for a machine to return chunks of a lease or to stop it, if one is pending.
@@ -120,5 +125,10 @@ pub(crate) fn return_request(state: &State, job: JobId, attempt: u32) -> Option<
     let stop = deadline_ms > 0;
     let grace_s = grace::grace_s(state.head.now_ms(), deadline_ms);
     let task = Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s };
-    Some(Assignment { key: format!("{what}/{job}/{attempt}/{from}"), deadline_ms, task })
+    Some(Assignment {
+        encryption: None,
+        key: format!("{what}/{job}/{attempt}/{from}"),
+        deadline_ms,
+        task,
+    })
 }

@@ -37,10 +37,9 @@ impl State {
             },
             custody: self.custodies.get(id).map(Into::into),
             // The keys are left out, so that a client that knows no encryption gets a refusal.
-            trust: self.trusted_owners(*id).map(|owners| v1::Trust {
-                owners: owners.iter().map(|of| of.0.into()).collect(),
-                keys: Vec::new(),
-            }),
+            trust: self
+                .trust(*id)
+                .map(|trust| v1::Trust { owners: trust.owners, ..Default::default() }),
             no_copies: !copies,
             away_s: self.arrays.away.get(id).copied(),
             network: self.gang_network(*id).as_str().to_owned(),

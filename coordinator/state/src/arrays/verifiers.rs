@@ -425,7 +425,7 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
             tokens: state.claimed_tokens(job, &check.commitment),
         };
         let key = format!("answer/{job}/{number}/{}", check.attempt);
-        Some(Assignment { key, deadline_ms: check.due_ms, task })
+        Some(Assignment { encryption: None, key, deadline_ms: check.due_ms, task })
     };
     verification::elected(state, machine.id).filter_map(assignment).collect()
 }

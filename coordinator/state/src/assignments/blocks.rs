@@ -9,7 +9,8 @@ use crate::{
 };
 
 pub(super) fn assignments(state: &State, machine: &MachineRow) -> impl Iterator<Item = Assignment> {
-    let assignment = |(key, task)| Assignment { key, deadline_ms: 0, task: Task::Block(task) };
+    let assignment =
+        |(key, task)| Assignment { encryption: None, key, deadline_ms: 0, task: Task::Block(task) };
     [own_unit(state, machine.id), ticket(state, machine.id), write(state, machine)]
         .into_iter()
         .flatten()

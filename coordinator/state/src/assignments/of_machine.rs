@@ -1,6 +1,8 @@
 //! Collects all current assignments of one machine.
 
+use super::MemberTask;
 use super::{Assignment, Reduction, Task, blocks, steps, uploads};
+
 use crate::{
     arrays::{self, grace, parallel_leases},
     assignments, disputes,
@@ -70,7 +72,38 @@ impl State {
             .chain(arrays::verifiers::assignments(self, row))
             .chain(disputes::views::assignments(self, row))
             .chain(blocks::assignments(self, row))
+            .map(|assignment| {
+                let encryption = self
+                    .job_with_data(&assignment.task)
+                    .and_then(|job| self.job_encryption(job, machine));
+                Assignment { encryption: encryption.map(Box::new), ..assignment }
+            })
             .collect()
+    }
+
+    /// Returns the job whose data a task reads or stores.
+    fn job_with_data(&self, task: &Task) -> Option<JobId> {
+        match task {
+            Task::Train { context, .. }
+            | Task::Reduce { context, .. }
+            | Task::Replay { context, .. }
+            | Task::Member(MemberTask::Train { context, .. }) => Some(context.job),
+            Task::Show { job, .. }
+            | Task::Array { job, .. }
+            | Task::CheckAnswer { job, .. }
+            | Task::Member(MemberTask::Check { job, .. } | MemberTask::Deliver { job, .. }) => {
+                Some(*job)
+            }
+            Task::Rerun { task, .. } => self.job_with_data(task),
+            Task::Dispute { dispute, .. } => self.dispute(*dispute).map(|row| row.job),
+            Task::Drill { .. }
+            | Task::Reveal { .. }
+            | Task::ShowRows { .. }
+            | Task::Open { .. }
+            | Task::ReturnBlocks { .. }
+            | Task::Begin { .. }
+            | Task::Block(_) => None,
+        }
     }
 
     fn slot_assignment(&self, machine: MachineId, slot: Slot) -> Option<Assignment> {
@@ -85,6 +118,7 @@ impl State {
                     program: self.program_of(row),
                 };
                 Some(Assignment {
+                    encryption: None,
                     key: format!("drill/{unit}/{attempt}"),
                     deadline_ms: slot.deadline_ms,
                     task,
@@ -106,7 +140,7 @@ impl State {
                     weights: self.model_at(job, round)?.weights,
                 };
                 let key = format!("train/{job}/{round}/{attempt}");
-                Some(Assignment { key, deadline_ms: slot.deadline_ms, task })
+                Some(Assignment { encryption: None, key, deadline_ms: slot.deadline_ms, task })
             }
             Lease::Replay { job, segment, attempt } => {
                 self.replay_assignment(slot, job, segment, attempt)
@@ -139,7 +173,7 @@ impl State {
                 .collect(),
         };
         let key = format!("replay/{job}/{segment}/{attempt}");
-        Some(Assignment { key, deadline_ms: slot.deadline_ms, task })
+        Some(Assignment { encryption: None, key, deadline_ms: slot.deadline_ms, task })
     }
 
     fn reveal_assignment(&self, machine: MachineId, unit: UnitId) -> Option<Assignment> {
@@ -149,7 +183,12 @@ impl State {
             replica.machine == machine && replica.state == ReplicaState::Committed
         })?;
         let task = Task::Reveal { unit };
-        Some(Assignment { key: format!("reveal/{unit}"), deadline_ms: row.reveal_by_ms, task })
+        Some(Assignment {
+            encryption: None,
+            key: format!("reveal/{unit}"),
+            deadline_ms: row.reveal_by_ms,
+            task,
+        })
     }
 
     fn row_challenge_assignment(&self, unit: UnitId) -> Option<Assignment> {
@@ -162,7 +201,7 @@ impl State {
         };
         // A row challenge has no deadline, because answering it restores a machine that returns
         // later.
-        Some(Assignment { key: format!("rows/{unit}"), deadline_ms: 0, task })
+        Some(Assignment { encryption: None, key: format!("rows/{unit}"), deadline_ms: 0, task })
     }
 
     fn reduction_assignment(&self, machine: MachineId, job: &JobRow) -> Option<Assignment> {
@@ -181,7 +220,7 @@ impl State {
             .and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
         let attempt = newest.map(|attempt| format!("/{attempt}")).unwrap_or_default();
         let key = format!("reduce/{}/{}{attempt}", job.id, job.round);
-        Some(Assignment { key, deadline_ms: job.due_ms, task })
+        Some(Assignment { encryption: None, key, deadline_ms: job.due_ms, task })
     }
 
     fn opening_assignments(&self, machine: MachineId, job: &JobRow) -> Vec<Assignment> {
@@ -191,6 +230,7 @@ impl State {
         let sealed =
             |replay: &&ReplayRow| replay.prover == machine && replay.state == ReplayState::Replayed;
         let open = |replay: &ReplayRow| Assignment {
+            encryption: None,
             key: format!("open/{}/{}", job.id, replay.segment),
             deadline_ms: replay.due_ms,
             task: Task::Open {
@@ -209,7 +249,12 @@ impl State {
             return None;
         }
         let task = Task::Begin { agreement };
-        Some(Assignment { key: format!("begin/{agreement}"), deadline_ms: row.start_by_ms, task })
+        Some(Assignment {
+            encryption: None,
+            key: format!("begin/{agreement}"),
+            deadline_ms: row.start_by_ms,
+            task,
+        })
     }
 
     /// Returns the inputs from which the model after `round` rounds is reduced.

@@ -24,7 +24,7 @@ pub(super) fn lease(
     let start = trained_model(state, job, round).map(|model| (model.weights, model.momentum));
     let task = MemberTask::Train { context: super::context(job)?, attempt, round, start };
     let key = format!("steps/{}/{attempt}", job.id);
-    Some(Assignment { key, deadline_ms, task: Task::Member(task) })
+    Some(Assignment { encryption: None, key, deadline_ms, task: Task::Member(task) })
 }
 
 /// Returns the assignments that run alongside a member's lease: its checks, its uploads and the
@@ -41,7 +41,7 @@ pub(super) fn alongside(state: &State, machine: &MachineRow) -> Vec<Assignment> 
             let rho = state.segment_rho(job, round)?;
             let task = Task::Member(MemberTask::Check { job, attempt, lease, round, prover, rho });
             let key = format!("check/{job}/{round}/{attempt}");
-            Some(Assignment { key, deadline_ms: check.due_ms, task })
+            Some(Assignment { encryption: None, key, deadline_ms: check.due_ms, task })
         },
     );
     checks
@@ -86,7 +86,12 @@ fn upload_for_joiners(
     let (kept, standby) =
         (vec![model.weights, model.momentum], uploader(state, job, round) != Some(machine));
     let task = Task::Show { job: job.id, kept, passing: Vec::new(), standby };
-    Some(Assignment { key: format!("show/{}/checkpoint/{round}", job.id), deadline_ms: 0, task })
+    Some(Assignment {
+        encryption: None,
+        key: format!("show/{}/checkpoint/{round}", job.id),
+        deadline_ms: 0,
+        task,
+    })
 }
 
 /// Returns the artifacts that a finished job leaves, as far as their checkpoints are agreed: the
@@ -113,7 +118,7 @@ fn early_uploads(
         let kind = if round == job.spec.rounds { "model" } else { "evidence" };
         let key = format!("show/{}/{kind}/{round}/{}", job.id, steps.epoch);
         let task = Task::Show { job: job.id, kept, passing: Vec::new(), standby: false };
-        Assignment { key, deadline_ms: 0, task }
+        Assignment { encryption: None, key, deadline_ms: 0, task }
     };
     final_artifacts(state, job).filter(|(round, _)| is_own(*round)).map(upload).collect()
 }
@@ -130,5 +135,5 @@ fn delivery(
     let artifacts = final_artifacts(state, job).flat_map(|(_, hashes)| hashes).collect();
     let task = Task::Member(MemberTask::Deliver { job: job.id, attempt, artifacts });
     let key = format!("deliver/{}/{attempt}", job.id);
-    Some(Assignment { key, deadline_ms: steps.closing_ms?, task })
+    Some(Assignment { encryption: None, key, deadline_ms: steps.closing_ms?, task })
 }

@@ -41,7 +41,12 @@ fn newest(state: &State, machine: MachineId, job: &JobRow) -> Option<Assignment>
         passing: vec![made.weights, made.momentum],
         standby: false,
     };
-    Some(Assignment { key: format!("show/{}/round/{}", job.id, job.round), deadline_ms: 0, task })
+    Some(Assignment {
+        encryption: None,
+        key: format!("show/{}/round/{}", job.id, job.round),
+        deadline_ms: 0,
+        task,
+    })
 }
 
 /// Returns the upload of the checkpoint from which a replay starts and, for the last segment, of
@@ -67,6 +72,7 @@ fn for_verifier(
     }
     let task = Task::Show { job: job.id, kept, passing, standby: replay.prover != machine };
     Some(Assignment {
+        encryption: None,
         key: format!("show/{}/segment/{}", job.id, replay.segment),
         deadline_ms: 0,
         task,

@@ -2,7 +2,7 @@
 
 use crate::{
     ids::{AccountId, JobId, MachineId},
-    rows::encryption::KeyGrant,
+    rows::encryption::{KeyGrant, TrustTermsRow},
 };
 
 /// A command that distributes a job's key, or that vouches for a machine's.
@@ -31,4 +31,6 @@ pub struct JobTrust {
     pub owners: Vec<AccountId>,
     /// The key for the job's owner, and for some of those machines.
     pub keys: Vec<KeyGrant>,
+    /// The terms, which only a training or an inference job needs.
+    pub terms: TrustTermsRow,
 }

@@ -150,6 +150,8 @@ pub struct SubmitTraining {
     pub vault: Option<Vault>,
     /// The condition for verifiers that are not members of the job, or `None` to accept any.
     pub verifier_query: Option<Query>,
+    /// The parties that may decrypt the job, if it is encrypted.
+    pub trust: Option<super::encryption::JobTrust>,
 }
 
 /// Reports that a rented machine spent time fetching images and inputs while no task was running.

@@ -3,6 +3,7 @@
 //! Confidentiality does not depend on these rules, because the buyer's client decides to whom it seals a key. They
 //! only keep the scheduler from giving a job to a machine that cannot decrypt it, and bound the size of the state.
 
+use crate::{command::market::SubmitTraining, rows::encryption::TrustTermsRow};
 use crate::{
     command::{
         arrays::{Abilities, SubmitArray},
@@ -13,6 +14,8 @@ use crate::{
     rows::{accounts::KeyOwner, encryption::KeyGrant},
     state::State,
 };
+use matrixai_proto::v1;
+use matrixai_protocol::{Hash, encryption::named_address, ids::derive};
 use matrixai_protocol::{
     array::{GangNetwork, Vault, Work},
     encryption::KEY_HOLDERS_MAX,
@@ -58,6 +61,7 @@ fn recipient(
 pub(crate) struct NewKeys {
     owners: Vec<AccountId>,
     keys: Vec<(Recipient, KeyGrant)>,
+    terms: Option<TrustTermsRow>,
 }
 
 /// Checks that the kind of a submitted job can be encrypted, and that its volumes are encrypted exactly if it is.
@@ -72,21 +76,47 @@ pub(crate) fn validate(
             "a job mounts encrypted volumes if and only if it is encrypted",
         )));
     }
-    let Some(JobTrust { owners, keys }) = &cmd.trust else { return Ok(None) };
-    let vault = cmd
-        .custody
-        .as_ref()
-        .filter(|of| !of.public && cmd.program.work == Work::Bundle)
-        .map(|of| of.vault);
-    let vault = vault.ok_or_else(|| {
-        refuse("only a private job with a command in its bundle can be encrypted")
-    })?;
+    let Some(trust) = &cmd.trust else { return Ok(None) };
+    let has_model = matches!(cmd.program.work, Work::Inference | Work::Serving);
+    let has_bundle = has_model || matches!(cmd.program.work, Work::Bundle | Work::Wasm);
+    let vault = cmd.custody.as_ref().filter(|of| !of.public && has_bundle).map(|of| of.vault);
+    let vault = vault.ok_or_else(|| refuse("only a private job with a bundle can be encrypted"))?;
+    if trust.terms.discloses && !has_model {
+        return Err(refuse("an encrypted program cannot disclose its inputs to the referee"));
+    }
     if cmd.reruns.is_some_and(|terms| terms.tolerance_e15 > 0) {
         return Err(refuse("encrypted results cannot be compared within a tolerance"));
     }
     if cmd.spec.gang && cmd.network != GangNetwork::Private {
         return Err(refuse("an encrypted gang needs a private network"));
     }
+    new_keys(state, (owner, vault), trust, has_model).map(Some)
+}
+
+/// Checks the keys of a submitted training.
+pub(crate) fn validate_training(
+    state: &State,
+    owner: AccountId,
+    cmd: &SubmitTraining,
+) -> Result<Option<NewKeys>, Refusal> {
+    let Some(trust) = &cmd.trust else { return Ok(None) };
+    let vault = cmd
+        .vault
+        .ok_or_else(|| Refusal::BadSpec(Detail::new("a public job cannot be encrypted")))?;
+    if trust.terms.discloses && cmd.spec.sync.is_step() {
+        return Err(Refusal::BadSpec(Detail::new(
+            "an encrypted step-synchronous job cannot disclose its inputs to the referee",
+        )));
+    }
+    new_keys(state, (owner, vault), trust, true).map(Some)
+}
+
+fn new_keys(
+    state: &State,
+    (owner, vault): (AccountId, Vault),
+    JobTrust { owners, keys, terms }: &JobTrust,
+    has_model: bool,
+) -> Result<NewKeys, Refusal> {
     let keys: Vec<_> = keys
         .iter()
         .map(|key| Ok((recipient(state, (owner, vault), owners, key)?, key.clone())))
@@ -94,24 +124,30 @@ pub(crate) fn validate(
     if keys.iter().all(|(to, _)| *to != Recipient::Account(owner)) {
         return Err(refuse("the key of an encrypted job must be sealed to its owner"));
     }
-    Ok(Some(NewKeys { owners: owners.clone(), keys }))
+    Ok(NewKeys { owners: owners.clone(), keys, terms: has_model.then(|| terms.clone()) })
 }
 
 /// Stores the keys of a job that has been accepted.
 pub(crate) fn open(state: &mut State, job: JobId, new: Option<NewKeys>) {
-    let Some(NewKeys { owners, keys }) = new else { return };
+    let Some(NewKeys { owners, keys, terms }) = new else { return };
+    if let Some(terms) = terms {
+        state.custodies.terms.insert(job, terms);
+    }
     state.custodies.trusted_owners.insert(job, owners);
     store(state, job, keys);
 }
 
 fn store(state: &mut State, job: JobId, keys: Vec<(Recipient, KeyGrant)>) {
     let Some((owner, vault)) = state.vault_of(job) else { return };
+    let group = state.key_group(job);
     for (recipient, key) in keys {
         match recipient {
             Recipient::Account(account) => {
                 state.custodies.account_keys.insert((owner, vault, account), key)
             }
-            Recipient::Machine(machine) => state.custodies.machine_keys.insert((job, machine), key),
+            Recipient::Machine(machine) => {
+                state.custodies.machine_keys.insert((group, machine), key)
+            }
         };
     }
 }
@@ -124,8 +160,7 @@ pub(crate) fn grant(
     job: JobId,
     keys: Vec<KeyGrant>,
 ) -> Result<(), Refusal> {
-    let row = state.arrays.get(&job).ok_or(Refusal::UnknownJob)?;
-    if row.owner != signer {
+    if state.owner_of(job).ok_or(Refusal::UnknownJob)? != signer {
         return Err(Refusal::NotYourJob);
     }
     let (vault, trusted) = state
@@ -142,7 +177,7 @@ pub(crate) fn grant(
             |(to, _)| matches!(to, Recipient::Machine(id) if state.machine_key(job, *id).is_none()),
         )
         .count();
-    if new > 0 && row.state.closed() {
+    if new > 0 && state.closed_ms(job).is_some() {
         return Err(Refusal::JobClosed);
     }
     if holders(state, job).count().saturating_add(new) > KEY_HOLDERS_MAX {
@@ -153,6 +188,7 @@ pub(crate) fn grant(
 }
 
 fn holders(state: &State, job: JobId) -> impl Iterator<Item = (MachineId, &KeyGrant)> {
+    let job = state.key_group(job);
     state
         .custodies
         .machine_keys
@@ -167,14 +203,20 @@ pub(crate) fn inherit(state: &mut State, template: JobId, run: JobId) {
             .map(|(machine, key)| (Recipient::Machine(machine), key.clone()))
             .collect()
     };
-    let new = state
-        .trusted_owners(template)
-        .map(|owners| NewKeys { owners: owners.to_vec(), keys: keys() });
+    let new = state.trusted_owners(template).map(|owners| NewKeys {
+        owners: owners.to_vec(),
+        keys: keys(),
+        terms: state.trust_terms(template).cloned(),
+    });
     open(state, run, new);
 }
 
-/// Forgets the machines' keys of a job that needs no machine any more.
+/// Forgets the machines' keys of a program that needs no machine any more. Those of a model stay, because its checks and
+/// disputes can begin after the job has closed.
 pub(crate) fn release(state: &mut State, job: JobId) {
+    if state.trust_terms(job).is_some() {
+        return;
+    }
     for machine in holders(state, job).map(|(machine, _)| machine).collect::<Vec<_>>() {
         state.custodies.machine_keys.remove(&(job, machine));
     }
@@ -182,7 +224,77 @@ pub(crate) fn release(state: &mut State, job: JobId) {
 
 impl State {
     fn vault_of(&self, job: JobId) -> Option<(AccountId, Vault)> {
-        Some((self.arrays.get(&job)?.owner, self.custodies.get(&job)?.vault))
+        Some((self.owner_of(job)?, self.custodies.get(&job)?.vault))
+    }
+
+    /// Returns the id under which the machines' keys of a job are stored. A server rents each machine with a job of its
+    /// own, so all jobs of a model share the keys of their vault.
+    fn key_group(&self, job: JobId) -> JobId {
+        let vault = self.trust_terms(job).and_then(|_| self.vault_of(job));
+        vault.map_or(job, |(owner, vault)| {
+            JobId(derive(&[b"MatrixAI/key-group/v1", &owner.0, &vault]))
+        })
+    }
+
+    /// Returns the terms of an encrypted training or inference job, or `None` for any other job.
+    pub fn trust_terms(&self, job: JobId) -> Option<&TrustTermsRow> {
+        self.custodies.terms.get(&job)
+    }
+
+    /// Returns the vault of a job whose hashes are masked and whose artifacts are named (protocol.md §2.14).
+    pub fn masked_vault(&self, job: JobId) -> Option<Vault> {
+        self.trust_terms(job).and_then(|_| Some(self.custody(job)?.vault))
+    }
+
+    /// Returns the address of an artifact that the ledger knows by this hash.
+    pub fn artifact_address(&self, job: JobId, hash: Hash) -> Hash {
+        self.masked_vault(job).map_or(hash, |vault| named_address(&vault, &hash))
+    }
+
+    /// Returns whether a job is encrypted and its buyer has not consented to disputes.
+    pub fn withholds_evidence(&self, job: JobId) -> bool {
+        self.trusted_owners(job).is_some()
+            && self.trust_terms(job).is_none_or(|terms| !terms.discloses)
+    }
+
+    /// Returns the number of a job's contradicted results that no referee has examined for lack of that consent.
+    pub fn undisclosed_disputes(&self, job: JobId) -> usize {
+        if self.withholds_evidence(job) {
+            self.disputes.in_job(job).filter(|row| !row.is_about_storage()).count()
+        } else {
+            0
+        }
+    }
+
+    /// Returns the parties that may decrypt an encrypted job, with the keys of its owner and its readers.
+    pub fn trust(&self, job: JobId) -> Option<v1::Trust> {
+        let owners = self.trusted_owners(job)?.iter().map(|of| of.0.into()).collect();
+        let TrustTermsRow { encrypted: terms, discloses } =
+            self.trust_terms(job).cloned().unwrap_or_default();
+        Some(v1::Trust {
+            owners,
+            keys: self.account_keys(job).map(Into::into).collect(),
+            terms,
+            discloses,
+            vault: self.custody(job)?.vault.into(),
+        })
+    }
+
+    /// Returns what a machine needs for its tasks in an encrypted job.
+    pub(crate) fn job_encryption(
+        &self,
+        job: JobId,
+        machine: MachineId,
+    ) -> Option<v1::JobEncryption> {
+        self.trusted_owners(job)?;
+        let TrustTermsRow { encrypted: terms, discloses } =
+            self.trust_terms(job).cloned().unwrap_or_default();
+        Some(v1::JobEncryption {
+            key: self.machine_key(job, machine).map(Into::into),
+            vault: self.custody(job)?.vault.into(),
+            terms,
+            discloses,
+        })
     }
 
     /// Returns the owners that an encrypted job trusts, or `None` for any other job.
@@ -192,7 +304,7 @@ impl State {
 
     /// Returns the key of an encrypted job for one machine.
     pub fn machine_key(&self, job: JobId, machine: MachineId) -> Option<&KeyGrant> {
-        self.custodies.machine_keys.get(&(job, machine))
+        self.custodies.machine_keys.get(&(self.key_group(job), machine))
     }
 
     /// Returns the key of an encrypted job for its owner and for each of its readers.

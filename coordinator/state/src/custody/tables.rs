@@ -22,7 +22,9 @@ subsystem! {
         pub(super) verifier_queries: Table<JobId, Query, 16> = "verifier_queries",
         /// The owners whose machines may get the key of each encrypted job.
         pub(super) trusted_owners: Table<JobId, Vec<AccountId>, 16> = "trusted_owners",
-        /// The key of an encrypted job for each machine that may run it, until the job needs no machine any more.
+        /// The terms of each encrypted training or inference job.
+        pub(super) terms: Table<JobId, crate::rows::encryption::TrustTermsRow, 16> = "trust_terms",
+        /// The key of an encrypted job for each machine that may run it, under the job's key group (`encryption.rs`).
         pub(super) machine_keys: Table<(JobId, MachineId), KeyGrant, 16> = "machine_keys",
         /// The key of an encrypted vault for its owner and its readers, as `(owner, vault, recipient)`.
         pub(super) account_keys: Table<(AccountId, Vault, AccountId), KeyGrant, 16> = "account_keys",

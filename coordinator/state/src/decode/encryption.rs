@@ -4,10 +4,12 @@ use crate::{
     command::encryption::{JobTrust, KeyCommand},
     ids::{AccountId, JobId, MachineId},
     outcome::{Detail, Refusal},
-    rows::encryption::KeyGrant,
+    rows::encryption::{KeyGrant, TrustTermsRow},
 };
 use matrixai_proto::{convert::bytes, v1};
-use matrixai_protocol::encryption::{KEYS_PER_COMMAND_MAX, SEALED_KEY_BYTES, TRUSTED_OWNERS_MAX};
+use matrixai_protocol::encryption::{
+    KEYS_PER_COMMAND_MAX, SEALED_KEY_BYTES, TERMS_BYTES_MAX, TRUSTED_OWNERS_MAX,
+};
 
 pub(super) fn key(wire: v1::SealedKey) -> Result<KeyGrant, Refusal> {
     let ciphertext: [u8; SEALED_KEY_BYTES] = bytes("ciphertext", &wire.ciphertext)?;
@@ -31,7 +33,16 @@ pub(super) fn trust(wire: v1::Trust) -> Result<JobTrust, Refusal> {
     }
     let owners =
         wire.owners.iter().map(|of| bytes("owner", of).map(AccountId)).collect::<Result<_, _>>()?;
-    Ok(JobTrust { owners, keys: keys(wire.keys)? })
+    if wire.terms.len() > TERMS_BYTES_MAX {
+        return Err(Refusal::Malformed(Detail::new(
+            "the terms of an encrypted job have at most 1 KiB",
+        )));
+    }
+    Ok(JobTrust {
+        owners,
+        keys: keys(wire.keys)?,
+        terms: TrustTermsRow { encrypted: wire.terms, discloses: wire.discloses },
+    })
 }
 
 pub(super) fn grant(c: v1::GrantKeys) -> Result<KeyCommand, Refusal> {

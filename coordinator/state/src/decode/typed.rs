@@ -118,6 +118,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             order: orders::terms(c.order.ok_or_else(|| malformed("the order is missing"))?)?,
             vault: (!c.vault.is_empty()).then(|| array("vault", &c.vault)).transpose()?,
             verifier_query: optional_query(&c.verifier_query)?,
+            trust: c.trust.map(super::encryption::trust).transpose()?,
         }),
         Kind::CancelJob(c) => Command::CancelJob(CancelJob { job: job(&c.job)? }),
         Kind::TaskDone(c) => Command::TaskDone(TaskDone {

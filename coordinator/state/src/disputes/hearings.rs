@@ -170,7 +170,9 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, id: DisputeId) {
     }
     match (row.stage, turns::overdue(&row)) {
         (_, Some(side)) => verdicts::on_silence(state, ctx, row, side),
-        (DisputeStage::Queued, None) if row.waited_ms >= FUNDING_MS_MAX => {
+        (DisputeStage::Queued, None)
+            if row.waited_ms >= FUNDING_MS_MAX || turns::is_withheld(state, &row) =>
+        {
             verdicts::conclude(state, ctx, row, Verdict::Dropped)
         }
         (DisputeStage::Judging, None) if row.waited_ms >= HEARING_MS_MAX => {

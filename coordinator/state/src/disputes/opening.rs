@@ -82,6 +82,7 @@ pub(super) fn draft(
         spec: training.map(|row| (&row.spec).into()),
         beacon: training.and_then(|row| row.beacon).map(Vec::from).unwrap_or_default(),
         claim: Some(claimed.claim.clone()),
+        vault: state.masked_vault(job).map(Vec::from).unwrap_or_default(),
     };
     let parties: Vec<Party> =
         players.iter().map(|player| party(state, claimed, *player)).collect::<Option<_>>()?;

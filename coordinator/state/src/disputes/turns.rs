@@ -44,9 +44,17 @@ pub(super) const fn set_stage(row: &mut DisputeRow, stage: DisputeStage) {
     (row.stage, row.waited_ms) = (stage, 0);
 }
 
-/// Starts a queued dispute, unless a party plays another game, a party is eliminated, or the cost is
-/// not covered.
+/// Returns whether a dispute can never start, because it would show the referee an encrypted job's data.
+pub(super) fn is_withheld(state: &State, row: &DisputeRow) -> bool {
+    state.withholds_evidence(row.job) && !row.is_about_storage()
+}
+
+/// Starts a queued dispute, unless its evidence is withheld, a party plays another game, a party is eliminated, or the
+/// cost is not covered.
 pub(super) fn start(state: &mut State, ctx: &mut Context, row: &mut DisputeRow) {
+    if is_withheld(state, row) {
+        return;
+    }
     let is_busy =
         |machine| state.disputes.involving(machine).any(|other| views::occupies(other, machine));
     if row.is_game && row.parties.iter().filter_map(|party| party.machine()).any(is_busy) {

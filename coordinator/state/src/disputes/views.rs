@@ -100,7 +100,12 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
                 .filter(|id| state.agreement(*id).is_some_and(|of| of.buyer == row.buyer)),
             listing: state.granted_listings(row.job).pop(),
         };
-        Assignment { key: format!("dispute/{}/{}", row.id, row.hearing), deadline_ms: 0, task }
+        Assignment {
+            encryption: None,
+            key: format!("dispute/{}/{}", row.id, row.hearing),
+            deadline_ms: 0,
+            task,
+        }
     };
     turns_of(state, machine.id).map(assignment).collect()
 }

@@ -2,6 +2,7 @@
 //! rents its machines.
 
 use super::{early, is_valid_name, language, members};
+use crate::custody::encryption;
 use crate::{
     closing::CloseReason,
     command::{CancelJob, arrays::Abilities, market::SubmitTraining},
@@ -99,6 +100,10 @@ pub(crate) fn submit_training(
         ))
         .into();
     };
+    let keys = match encryption::validate_training(state, owner, cmd) {
+        Ok(keys) => keys,
+        Err(refusal) => return refusal.into(),
+    };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));
     // An envelope's id can be reused after it expires, and would then produce the id of an existing
@@ -143,6 +148,7 @@ pub(crate) fn submit_training(
     state.jobs.rows.insert(id, row);
     state.custodies.open(id, cmd.vault.map(|vault| Custody { vault, ..Custody::default() }));
     state.custodies.restrict_verifiers(id, cmd.verifier_query.clone());
+    encryption::open(state, id, keys);
     limits::opened(state, owner);
     state.jobs.order.insert((ctx.index, id), ());
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));

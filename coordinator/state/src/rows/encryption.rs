@@ -23,3 +23,12 @@ impl From<&KeyGrant> for matrixai_proto::v1::SealedKey {
         }
     }
 }
+
+/// The terms of an encrypted training or inference job, whose hashes are masked.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustTermsRow {
+    /// The buyer's encrypted statement of the terms, which the machines verify.
+    pub encrypted: Vec<u8>,
+    /// Whether the parties to a dispute may show its inputs to the referee.
+    pub discloses: bool,
+}

@@ -31,6 +31,8 @@ pub struct StepJob {
     pub signers: Vec<(u64, Key)>,
     /// Whether an active member keeps the signatures on steps, so that only signed steps are restored.
     pub is_signed: bool,
+    /// Whether the shares are encrypted, so that the aggregator relays them and each member adds them up.
+    pub is_encrypted: bool,
 }
 
 /// An active member of a step-synchronous job.
@@ -82,6 +84,7 @@ impl State {
             members: steps.active(row).filter_map(member).collect(),
             cluster_id: self.cluster_id,
             signers: self.voters().map(|node| (node.id.0, node.key)).collect(),
+            is_encrypted: self.trust_terms(job).is_some(),
             is_signed: row.active().any(|member| self.is_protected(job, member.machine)),
         })
     }

@@ -323,6 +323,7 @@ impl Sim {
             query: Default::default(),
         };
         let submit = v1::SubmitTraining {
+            trust: None,
             name: "digits".into(),
             verifier_query,
             spec: Some(spec),

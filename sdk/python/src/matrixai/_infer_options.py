@@ -4,7 +4,7 @@ import csv
 import json
 import os
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeAlias, TypedDict
@@ -40,6 +40,10 @@ class MachineOptions(TypedDict, total=False):
     """A query that each machine must match, and by default each verifier too."""
     verifiers: str
     """A query that each verifier must match instead of `where`. With "true", any machine may verify."""
+    trust: Sequence[str]
+    """Encrypts the job for the machines of these owners: "self", full account ids or public keys."""
+    disclose: bool
+    """With `trust`, lets a dispute show the coordinators the inputs of the disputed step."""
 
 
 class InferenceOptions(MachineOptions, total=False):
@@ -70,14 +74,23 @@ def arguments(options: Mapping[str, Any], allowed: type) -> list[str]:
         flag = "--" + name.replace("_", "-")
         if allowed.__annotations__[name] is bool:
             args += [flag] if value else []
+        elif name == "trust" and value is not None:
+            args.append(f"{flag}={owners(value)}")
         elif value is not None:
             args.append(f"{flag}={money(value) if name == 'budget' else value}")
     return args
 
 
+def owners(trust: str | Sequence[str]) -> str:
+    """Returns the value of `--trust`. An empty list is refused, because it would leave the job unencrypted."""
+    if not trust:
+        raise UsageError("trust needs at least one owner: leave it out to run without encryption")
+    return trust if isinstance(trust, str) else ",".join(trust)
+
+
 def names_machines(options: MachineOptions) -> bool:
     """Returns whether the options say where to compute. Otherwise the program would choose a budget by itself."""
-    return bool(options.get("budget") is not None or options.get("own_machines") or options.get("here"))
+    return bool(options.get("budget") is not None or options.get("own_machines") or options.get("here") or options.get("trust") in (["self"], ("self",), "self"))
 
 
 @contextmanager

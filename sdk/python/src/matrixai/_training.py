@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypeAlias, TypedDict, cast
 
 from . import _infer_options
 from ._answers import InputSummary, Verification, input_of, verification_of
@@ -38,6 +38,10 @@ class TrainingOptions(TypedDict, total=False):
     machines: int
     where: str
     verifiers: str
+    trust: Sequence[str]
+    """Encrypts the job for the machines of these owners: "self", full account ids or public keys."""
+    disclose: bool
+    """With `trust`, lets a dispute show the coordinators the inputs of the disputed step."""
     name: str
     public: bool
 
@@ -136,7 +140,7 @@ def run(
             raise UsageError(f"a reward must be a name or a path, not {type(reward).__name__}: put code into a script")
         args.append(f"--reward={reward}")
     if not options.get("here"):
-        if options.get("budget") is None:
+        if not _infer_options.names_machines(cast("_infer_options.MachineOptions", options)):
             raise UsageError("a training needs machines: pass budget or here=True")
         args.append("--yes")
     with _data_file(data) as path:

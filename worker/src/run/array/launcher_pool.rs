@@ -59,7 +59,7 @@ impl LauncherPool {
             (None, Some(plan)) => Launcher::start_in_container(workspace, plan, gpus).await?,
             (None, None) => {
                 // An encrypted job gets a guest's private `/tmp`, whatever the coordinator calls it.
-                let (workspace, guest) = (workspace.clone(), array.guest || array.key.is_some());
+                let (workspace, guest) = (workspace.clone(), array.guest || array.is_encrypted);
                 // A verified program could otherwise send its results to a buyer who does not pay.
                 let offline = array.guest && array.verified;
                 // The blocking task registers the launcher's channel with the caller's runtime.

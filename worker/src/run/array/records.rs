@@ -43,6 +43,8 @@ impl Recorder {
         array: &Array,
         tasks: Vec<TaskRecord>,
     ) -> Result<Hash, Failure> {
+        // The records of a model are encrypted as a whole, like all of its artifacts.
+        let cipher = if artifacts.mask().has_key() { &Cipher::default() } else { cipher };
         let tasks: Vec<_> =
             tasks.into_iter().map(|task| cipher.encrypt_record(&array.job, task)).collect();
         if array.verified {

@@ -267,8 +267,8 @@ impl<'a> Reporter<'a> {
             .env
             .recorder
             .store((&self.job.artifacts, &self.job.cipher), self.array, tasks)
-            .await?
-            .to_vec();
+            .await?;
+        let records = self.job.mask().apply(records).to_vec();
         let ran_us =
             all.iter().map(|done| done.ran_us).chain(parts.iter().map(|part| part.ran_us)).sum();
         let report = |done: v1::BlocksDone| {

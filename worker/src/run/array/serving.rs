@@ -163,7 +163,8 @@ fn sign_all(job: &Job, array: &Array, output: StepOutput) -> v1::ServingReply {
             None => {}
             Some(Err(reason)) => output.aborted = reason,
             Some(Ok(completed)) => {
-                let (root, evidence) = (completed.opening.leaf(&prover, 0), completed.evidence);
+                let (root, evidence) =
+                    (completed.opening.leaf(&prover, 0), job.mask().apply(completed.evidence));
                 let commitment = AnswerCommitment { prover, first: 0, count: 1, root, evidence };
                 output.seal = completed.opening.seal(&prover).into();
                 output.signature = job.env.sealer.receipt(&array.job, &commitment).into();

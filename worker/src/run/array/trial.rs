@@ -41,10 +41,10 @@ pub(super) enum Disclosure {
 
 impl Disclosure {
     pub(super) fn of(array: &Array) -> Self {
-        match (&array.key, array.private_vault()) {
-            (Some(_), _) => Self::Nothing,
-            (None, Some(_)) => Self::Status,
-            (None, None) => Self::LastLine,
+        match (array.is_encrypted, array.private_vault()) {
+            (true, _) => Self::Nothing,
+            (false, Some(_)) => Self::Status,
+            (false, None) => Self::LastLine,
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::{
     wasm::WasmJob,
 };
 use futures::future::try_join_all;
+use matrixai_encryption::DataRole;
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::array::BUNDLE_BYTES_MAX;
 use matrixai_vm::Interrupted;
@@ -103,7 +104,7 @@ impl WasmLease<'_> {
         let Self { job, array, .. } = self;
         let unreadable = || Failure::bad_data("the job's bundle cannot be read");
         let hash = array.custody.as_ref().and_then(|of| of.bundle).ok_or_else(unreadable)?;
-        let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
+        let bundle = job.fetch_decrypted(DataRole::Bundle, &hash, BUNDLE_BYTES_MAX).await?;
         let mut bundle: v1::Bundle = bounded::decode(&bundle).map_err(|_| unreadable())?;
         let own_parts = bundle.files.as_ref().map(|pack| pack.parts.clone()).unwrap_or_default();
         let listed = ListedFiles::add_to(&mut bundle, job, array).await?;
@@ -115,7 +116,10 @@ impl WasmLease<'_> {
         let mut packed = listed.fetch().await?;
         let listed_bytes = packed.len();
         for part in &own_parts {
-            packed.extend_from_slice(&job.fetch(&pack::hash_of(part)?, part.bytes.into()).await?);
+            packed.extend_from_slice(
+                &job.fetch_decrypted(DataRole::Input, &pack::hash_of(part)?, part.bytes.into())
+                    .await?,
+            );
         }
         let tasks = array.spec.tasks;
         blocking(move || {

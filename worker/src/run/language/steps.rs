@@ -12,6 +12,7 @@ mod background;
 pub(super) mod board;
 pub(super) mod files;
 mod foreground;
+mod gradients;
 mod link;
 
 use super::{store::ledger_job, trainer::ModelHandle};
@@ -79,8 +80,12 @@ async fn follow(
     };
     let machine = machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
     let files = StepFiles::new(job.env.trainings.dir(task.context.job));
-    let board =
-        Arc::new(Board::new(Arc::clone(&task.context), (machine, task.attempt), round, files));
+    let board = Arc::new(Board::new(
+        Arc::clone(&task.context),
+        (machine, task.attempt),
+        round,
+        (files, job.cipher.clone()),
+    ));
     let (initial, prepared) = (trainer.initial_weights(), Arc::clone(&board));
     let ram_bytes = job.env.ram_bytes;
     let fork = trainer.compute(move |run, model, _| {
@@ -192,6 +197,7 @@ async fn obtain(
 /// Asks the ledger for the job's last verified checkpoint.
 async fn verified_checkpoint(trainer: &ModelHandle<'_>) -> Option<(u32, Option<TrainingState>)> {
     let job = ledger_job(&trainer.job.env.coordinators, trainer.context.job).await.ok()?;
+    let job = trainer.job.mask().removed(job);
     let round = job.steps?.verified_rounds;
     if round == 0 {
         return Some((0, None));

@@ -154,11 +154,10 @@ impl<'a> ModelHandle<'a> {
     /// Returns the training job's chain of model checkpoints from the ledger, starting at round 0.
     pub(super) async fn chain(&self) -> Result<Vec<v1::RoundFigure>, Failure> {
         let job = ledger_job(&self.job.env.coordinators, self.context.job).await;
-        Ok(job
-            .map_err(|status| {
-                Failure::Internal(format!("cannot fetch the training job: {}", status.message()))
-            })?
-            .rounds)
+        let job = job.map_err(|status| {
+            Failure::Internal(format!("cannot fetch the training job: {}", status.message()))
+        })?;
+        Ok(self.job.mask().removed(job).rounds)
     }
 }
 

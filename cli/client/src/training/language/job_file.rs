@@ -63,8 +63,13 @@ impl LanguageFile {
     pub fn prepare(&self, reader: &InputReader) -> Result<LanguageJob> {
         // A conflict is reported before a download that may take minutes.
         planning::requested_mode(self.language.sync, &self.order)?;
+        self.order.trust_options().check_training(self.public)?;
         let job = LanguageJob::prepare(&self.language, reader)?;
-        Ok(LanguageJob { name: self.name.clone().unwrap_or(job.name), public: self.public, ..job })
+        Ok(LanguageJob {
+            name: self.name.clone().unwrap_or(self.order.trust_options().default_name(job.name)),
+            public: self.public,
+            ..job
+        })
     }
 }
 

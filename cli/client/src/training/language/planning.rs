@@ -19,6 +19,7 @@ use crate::{
     money,
     training::{RentalOptions, split_speed},
 };
+use crate::{encryption::ModelEncryption, market::VerifierQuery};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::spec::TrainingSpec;
 use std::sync::LazyLock;
@@ -40,6 +41,8 @@ struct Market<'a> {
     client: &'a Client,
     buyer: Vec<u8>,
     options: &'a RentalOptions,
+    encryption: Option<&'a ModelEncryption>,
+
     rules_version: u32,
     /// Whether machines whose workers do not take part in disputes are left out.
     avoids_older_workers: bool,
@@ -88,12 +91,31 @@ impl LanguageJob {
     ) -> Result<RentalPlan> {
         let mode = requested_mode(self.sync, options)?;
         self.check_upload_sizes()?;
+        options.trust_options().check_training(self.public)?;
+        let encryption = ModelEncryption::of(client, buyer, &options.trust_options()).await?;
+        let restricted = |of: &ModelEncryption| {
+            let queries = options.verifier_query().among_trusted(of);
+            RentalOptions {
+                query: queries.placement().map(str::to_owned),
+                verifiers: queries.explicit().map(str::to_owned),
+                ..options.clone()
+            }
+        };
+        let (options, encryption) =
+            (&encryption.as_ref().map_or_else(|| options.clone(), restricted), encryption.as_ref());
         let buyer = client.own_account(buyer).await?;
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
         let rules_version = policy.rules_version;
         self.check_options(rules_version)?;
-        let market = Market { client, buyer, options, rules_version, avoids_older_workers: false };
+        let market = Market {
+            client,
+            buyer,
+            options,
+            encryption,
+            rules_version,
+            avoids_older_workers: false,
+        };
         options.verifier_query().warn_if_ignored(client).await?;
         let limits = SpendingLimits {
             total: options.total_limit.as_deref().map(money::parse_mai).transpose()?,
@@ -213,6 +235,7 @@ impl LanguageJob {
             .map(|index| self.tokens.example(index).ids.len())
             .collect();
         StepPlanner::new(spec?, (work, &lengths), options.machines, options.link_mbit)
+            .map(|planner| planner.relaying(!options.trust.is_empty()))
     }
 }
 
@@ -235,6 +258,11 @@ pub(super) fn requested_mode(
 // grows and is limited, and each further duration excludes an offer, so the loops end.
 impl Market<'_> {
     /// Plans training in rounds on machines of similar speed.
+    fn verifier_query(&self) -> VerifierQuery {
+        let query = self.options.verifier_query();
+        self.encryption.map_or(query.clone(), |of| query.among_trusted(of))
+    }
+
     async fn plan_rounds(
         &self,
         planner: &RoundsPlanner<'_>,
@@ -302,8 +330,9 @@ impl Market<'_> {
         if disk_gib(&spec) > demand.disk_gib {
             demand.disk_gib = disk_gib(&spec);
         } else {
-            let verifiers = self.options.verifier_query();
+            let verifiers = self.verifier_query();
             let mut plan = RentalPlan::of(choice, &supply.order_query(), verifiers, limits)?;
+            plan.encryption = self.encryption.cloned();
             let duration_s = plan.order.duration_s;
             if supply.offered.iter().all(|offered| offered.allows(duration_s)) {
                 let is_older = |id: &[u8]| {
@@ -327,7 +356,7 @@ impl Market<'_> {
         let offers = offered.iter().filter_map(candidate).collect();
         let mut verifiers = Vec::new();
         if !spec.sync.is_step() {
-            let query = self.options.verifier_query();
+            let query = self.verifier_query();
             let eligible = self.search_verifiers(&requirements, query.text()).await?;
             verifiers.extend(eligible.iter().filter_map(candidate));
             // The members would verify each other, but a buyer who names verifiers wants those.
@@ -363,7 +392,7 @@ impl Market<'_> {
     /// Returns the refusal of a job whose machines have one owner, if only the user's queries keep
     /// other owners from verifying it.
     async fn lack_of_verifiers(&self, supply: &Supply) -> Result<Option<Error>> {
-        let query = self.options.verifier_query();
+        let query = self.verifier_query();
         let Some(member) = supply.offered.first().filter(|_| count_owners(&supply.offered) == 1)
         else {
             return Ok(None);
@@ -407,7 +436,7 @@ impl Market<'_> {
             }
             offered = passing;
         }
-        let query = self.options.verifier_query();
+        let query = self.verifier_query();
         if self.options.machines == Some(1) && query.is_restricted() {
             return Ok(query.refusal());
         }

@@ -8,6 +8,7 @@ use super::{
     selection::MachineSelection,
     steps, summary,
 };
+use crate::encryption::ModelEncryption;
 use crate::{
     Error, Result, duration,
     format::{count, short_id, speed},
@@ -46,6 +47,8 @@ pub struct RentalPlan {
     selection: MachineSelection,
     /// Whether the order would rent a machine whose worker does not take part in disputes.
     pub(super) has_older_worker: bool,
+    /// The job's key and its trusted owners, if it is encrypted.
+    pub(super) encryption: Option<ModelEncryption>,
 }
 
 impl RentalPlan {
@@ -99,6 +102,7 @@ impl RentalPlan {
             reason,
             selection,
             has_older_worker: false,
+            encryption: None,
         })
     }
 
@@ -163,11 +167,11 @@ impl RentalPlan {
                 "Limit     at most {reserved} MAI, which is reserved; the unused part is refunded"
             ),
             format!(
-                "Readers   {}",
-                if public {
-                    "everybody who reaches the cluster;"
-                } else {
-                    "you, the machines' owners and the coordinators' operators;"
+                "Readers   {};",
+                match &self.encryption {
+                    Some(encryption) => encryption.readers_text(),
+                    None if public => "everybody who reaches the cluster".to_owned(),
+                    None => "you, the machines' owners and the coordinators' operators".to_owned(),
                 }
             ),
             "          `train --here` keeps data and model on this machine".to_owned(),

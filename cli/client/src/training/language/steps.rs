@@ -54,6 +54,8 @@ pub(super) struct StepPlanner<'a> {
     batches: Vec<Vec<f64>>,
     /// The bandwidth that the buyer specified, if any.
     link_mbit: Option<u32>,
+    /// Whether the job is encrypted, so that each member receives the others' shares instead of their total.
+    is_relayed: bool,
 }
 
 /// The mean outcome of dealing the sampled batches to the members.
@@ -87,7 +89,7 @@ impl<'a> StepPlanner<'a> {
             )));
         }
         let batches = sample_batches(&work, lengths, spec.batch as usize);
-        let planner = Self { spec, work, batches, link_mbit };
+        let planner = Self { spec, work, batches, link_mbit, is_relayed: false };
         planner.segmented(f64::INFINITY, 1).validate().map_err(|error| {
             Error::usage(format!("a cluster cannot run this training: {error}"))
         })?;
@@ -140,6 +142,10 @@ impl<'a> StepPlanner<'a> {
         TrainingSpec { model: Model::Language(Box::new(language)), ..spec }
     }
 
+    pub(super) fn relaying(self, is_relayed: bool) -> Self {
+        Self { is_relayed, ..self }
+    }
+
     /// Returns the time that a machine needs to transfer `bits` while `machines` machines do so.
     fn transfer_s(&self, machine: &Candidate, bits: f64, machines: usize) -> f64 {
         let mbit = link_mbit(machine, self.link_mbit).min(AGGREGATOR_LINK_MBIT / machines as f64);
@@ -158,7 +164,11 @@ impl<'a> StepPlanner<'a> {
                 if member.is_gpu { (0.0, 2.0 * CODING_S * parameters) } else { (backward_s, 0.0) };
             member.round_trip_s
                 + coding_s
-                + transfer_s(TOTAL_BITS)
+                + transfer_s(if self.is_relayed {
+                    SHARE_BITS * (members.len() - 1) as f64
+                } else {
+                    TOTAL_BITS
+                })
                 + member.compute_s(self.work.synchronous_update())
                 + (transfer_s(SHARE_BITS) - backward_s).max(0.0)
         };

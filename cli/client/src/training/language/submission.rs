@@ -25,6 +25,8 @@ impl LanguageJob {
         buyer: &Signer,
         plan: &RentalPlan,
     ) -> Result<Vec<u8>> {
+        let client = &client
+            .with_names(plan.encryption.as_ref().map(|of| of.cipher.clone()).unwrap_or_default());
         let readers = transfer::Readers::of_training(client, self.public).await?;
         let uploader = transfer::Uploader { client, signer: buyer, readers };
         let (tokens, metadata) = (self.tokens.to_bytes(), self.metadata.to_bytes());
@@ -57,8 +59,12 @@ impl LanguageJob {
             spec: Some(spec),
             order: Some(plan.order.clone()),
             vault: readers.vault(),
+            trust: None,
         };
-        client.submit_one(buyer, Kind::SubmitTraining(command)).await
+        match &plan.encryption {
+            Some(encryption) => encryption.submit_training(client, buyer, command).await,
+            None => client.submit_one(buyer, Kind::SubmitTraining(command)).await,
+        }
     }
 
     /// Returns the paths of the weight files that [`submit`](Self::submit) uploads.

@@ -6,6 +6,7 @@ use super::{
     spec::{DEFAULT_MACHINES, check, expected_s, guess_shape, order, plain_spec, spec},
     summary::{self, Summary, TrainingEstimate},
 };
+use crate::encryption::{ModelEncryption, TrustOptions};
 use crate::{Error, Result, market::VerifierQuery, text, training::InputReader};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
@@ -39,6 +40,11 @@ pub struct TableJob {
     pub(super) table: Option<Summary>,
     /// The estimated training time on typical machines, in seconds.
     pub(super) expected_s: u64,
+    /// The owners for whose machines the job is encrypted, and the key once [`Self::resolve_trust`] has drawn it.
+    pub(super) trust: TrustOptions,
+    pub(super) encryption: Option<ModelEncryption>,
+    /// Whether the user has chosen the name.
+    pub(super) has_own_name: bool,
 }
 
 impl TableJob {
@@ -54,7 +60,13 @@ impl TableJob {
             Origin::Train,
             reader,
         )?;
-        Ok(Self { name: options.name.clone().unwrap_or(job.name), public: options.public, ..job })
+        let job = Self {
+            name: options.name.clone().unwrap_or(job.name),
+            has_own_name: options.name.is_some(),
+            public: options.public,
+            ..job
+        };
+        job.with_trust(options.rental.trust_options())
     }
 
     /// Parses the text of the job file at `path`, and reads the data file that it names. This call
@@ -115,7 +127,8 @@ impl TableJob {
 
     /// Returns the conditions for the job's verifiers.
     pub fn verifier_query(&self) -> VerifierQuery {
-        VerifierQuery::new(Some(&self.order.query), self.verifiers.as_deref())
+        let query = VerifierQuery::new(Some(&self.order.query), self.verifiers.as_deref());
+        self.encryption.as_ref().map_or(query.clone(), |of| query.among_trusted(of))
     }
 
     /// Runs the workers' checks on the specification and the data.
@@ -247,16 +260,20 @@ pub(super) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     check(&spec, &data)?;
     let expected_s = expected_s(&spec, file.order.machines.unwrap_or(DEFAULT_MACHINES))?;
     let order = order(file, expected_s)?;
-    Ok(TableJob {
+    TableJob {
         name: name(file),
+        has_own_name: file.name.is_some(),
         public: file.public,
         data,
         spec,
         order,
         verifiers: file.order.verifiers.clone(),
+        trust: TrustOptions::default(),
+        encryption: None,
         table: None,
         expected_s,
-    })
+    }
+    .with_trust(trust(file))
 }
 
 /// Combines a job file with a dataset that was encoded from a table, and validates both.
@@ -268,16 +285,24 @@ fn from_dataset(file: &JobFile, dataset: PreparedTable, style: SettingStyle) -> 
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
     let table = summary::of(&printable(&table), &dataset, &spec, style);
-    Ok(TableJob {
+    TableJob {
         name: name(file),
+        has_own_name: file.name.is_some(),
         public: file.public,
         data: dataset.bytes,
         spec,
         order,
         verifiers: file.order.verifiers.clone(),
+        trust: TrustOptions::default(),
+        encryption: None,
         table: Some(table),
         expected_s,
-    })
+    }
+    .with_trust(trust(file))
+}
+
+fn trust(file: &JobFile) -> TrustOptions {
+    TrustOptions { trust: file.order.trust.clone(), disclose: file.order.disclose }
 }
 
 fn name(file: &JobFile) -> String {

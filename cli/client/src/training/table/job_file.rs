@@ -143,6 +143,12 @@ pub(super) struct OrderSection {
     pub(super) query: String,
     /// A query that each verifier must match. The default is `where`, and `true` admits any machine.
     pub(super) verifiers: Option<String>,
+    /// The owners for whose machines the job is encrypted.
+    #[serde(default)]
+    pub(super) trust: Vec<String>,
+    /// Whether a dispute may show the inputs of the disputed step to the coordinators.
+    #[serde(default)]
+    pub(super) disclose: bool,
 }
 
 impl DataSection {

@@ -10,6 +10,7 @@ use super::{
     options::TableJobOptions,
     spec::{DEFAULT_MACHINES, MIN_DURATION_S},
 };
+use crate::encryption::ModelEncryption;
 use crate::{
     Client, Error, Result, Signer, ask, convert,
     format::count,
@@ -93,7 +94,11 @@ impl MarketSnapshot {
         signer: &Signer,
         options: &TableJobOptions,
     ) -> Result<Option<Self>> {
-        let query = options.rental.query.as_deref().unwrap_or_default();
+        let (query, encryption) = (
+            options.rental.query.as_deref().unwrap_or_default(),
+            ModelEncryption::of(client, signer, &options.rental.trust_options()).await?,
+        );
+        let query = &encryption.map_or_else(|| query.to_owned(), |of| of.restricted(query));
         let duration_s = Some(options.rental.duration_s.unwrap_or(MIN_DURATION_S));
         Self::within_wait(async {
             Self::query(client, client.own_account(signer).await?, [query, query], duration_s).await

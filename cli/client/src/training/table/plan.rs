@@ -101,6 +101,7 @@ impl TableJob {
             (None, Some(_)) => obstacle,
         };
         let summary = std::iter::once(table.text(order, &self.verifier_query(), &forecast))
+            .chain(self.encryption.as_ref().map(|of| format!("Readers   {}", of.readers_text())))
             .chain(has_older_worker.then(|| OLDER_WORKER_VOTE.to_owned()))
             .chain(remark)
             .collect::<Vec<_>>()

@@ -174,8 +174,14 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
         start_deadline_s: 0,
         query: Query::parse(query).unwrap(),
     };
-    let submit =
-        SubmitTraining { name: "j".into(), spec, order, vault: None, verifier_query: None };
+    let submit = SubmitTraining {
+        name: "j".into(),
+        spec,
+        order,
+        vault: None,
+        verifier_query: None,
+        trust: None,
+    };
     let Outcome::Done { id: Some(id) } =
         jobs::submit::submit_training(state, &mut ctx, BUYER, &submit)
     else {

@@ -107,6 +107,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         }),
         "withdraw" => Kind::WithdrawOffer(v1::WithdrawOffer { offer: id("offer") }),
         "submit" => Kind::SubmitTraining(v1::SubmitTraining {
+            trust: super::storage::trust(world, args),
             name: "j".repeat(args.number("name_bytes", 3) as usize),
             verifier_query: arrays::verifier_query(world, args),
             spec: Some(match args.number("steps", 0) as u32 {

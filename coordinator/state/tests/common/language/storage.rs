@@ -80,5 +80,10 @@ fn sealed_keys(args: &Args<'_>) -> Vec<v1::SealedKey> {
 pub(super) fn trust(world: &World, args: &Args<'_>) -> Option<v1::Trust> {
     let owners =
         args.get("encrypted_for")?.split(',').map(|name| world.account(name).0.to_vec()).collect();
-    Some(v1::Trust { owners, keys: sealed_keys(args) })
+    Some(v1::Trust {
+        owners,
+        keys: sealed_keys(args),
+        discloses: args.number("discloses", 0) == 1,
+        ..Default::default()
+    })
 }

@@ -20,8 +20,8 @@ use matrixai_protocol::{
     Hash,
     language::LanguageSpec,
     steps::{
-        ShareRecord, StepRecord, checked_steps, contributions, digest_salt, fingerprint, opening,
-        record_hash, tallied_contributions,
+        ShareRecord, StepRecord, checked_steps, contributions, fingerprint, opening, record_hash,
+        tallied_contributions,
     },
 };
 use std::{collections::BTreeMap, convert::Infallible};
@@ -215,15 +215,18 @@ impl Background<'_> {
             round: task.round,
             ..Default::default()
         };
+        // A fingerprint is linear in the gradient, so its key is as secret as the job.
+        let key = board.cipher.mask().apply(task.rho);
         for (index, record) in needed.enumerate() {
             let (step, is_checked) = (record.step, checked.contains(&record.step));
             if is_checked {
                 let mut recomputed = Vec::new();
                 for claimed in record.shares_of(&task.prover) {
                     self.recompute(step, claimed, &mut share, throttle)?;
-                    let part = fingerprint(&task.rho, step, share.sums(), share.loss());
+                    let part = fingerprint(&key, step, share.sums(), share.loss());
                     report.shares_fingerprint = report.shares_fingerprint.wrapping_add(part);
-                    recomputed.push(share.record(task.prover, codec.hash(share.sums())));
+                    let (own, trace) = share.record(task.prover, codec.hash(share.sums()));
+                    recomputed.push((board.masked(own), trace));
                 }
                 report.openings.push((&opening(&records, index, &task.prover, &recomputed)).into());
             }
@@ -232,7 +235,7 @@ impl Background<'_> {
                 return Err(Failure::internal("a stored gradient is damaged"));
             }
             if is_checked {
-                let part = fingerprint(&task.rho, step, total, record.loss());
+                let part = fingerprint(&key, step, total, record.loss());
                 report.totals_fingerprint = report.totals_fingerprint.wrapping_add(part);
             }
             // Nothing uses the weights that follow the last checked step.
@@ -253,7 +256,7 @@ impl Background<'_> {
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
         let batch = self.sampler.try_batch(step.into(), 0)?;
-        share.restart(digest_salt(&self.board.context.job, &claimed.machine, step));
+        share.restart(self.board.digest_salt(&claimed.machine, step));
         for &example in &claimed.examples {
             share.add_deferred(self.model, batch.placed(example), throttle)?;
             let left = &mut self.board.lock().background_tokens;

@@ -3,9 +3,11 @@
 use super::files::StepFiles;
 use crate::{agent::Check, run::failure::Failure, throttle::Pacer};
 use matrixai_devices::DeviceError;
+use matrixai_encryption::Cipher;
 use matrixai_gradients::{BLOCK_VALUES, BlockCodec, block_count, gradient_hash};
 use matrixai_kernels::Stopped;
 use matrixai_proto::v1::{self, member_message::Kind};
+use matrixai_protocol::Hash;
 use matrixai_protocol::{
     spec::TrainingSpec,
     steps::{ShareRecord, StepRecord, gradient_limit},
@@ -74,6 +76,8 @@ pub(super) struct BoardState {
     pub(super) next_step: u32,
     /// The shares that this member has sent in each step.
     pub(super) sent: BTreeMap<u32, Vec<ShareRecord>>,
+    /// The encrypted blocks of those shares in the current step, by their sums. The aggregator does not send them back.
+    pub(super) sent_blocks: BTreeMap<Hash, Vec<Vec<u8>>>,
     /// The checkpoints that have been written but not evaluated, oldest first.
     pub(super) unevaluated: VecDeque<u32>,
     pub(super) checks: VecDeque<CheckRequest>,
@@ -96,6 +100,8 @@ pub(in crate::run::language) struct Board {
     /// The checkpoint from which the member started.
     pub(super) first_round: u32,
     pub(super) files: StepFiles,
+    /// The job's key, which is empty unless the job is encrypted.
+    pub(super) cipher: Cipher,
     /// The first step that the foreground thread has not applied.
     pub(super) applied: watch::Sender<u32>,
     state: Mutex<BoardState>,
@@ -134,7 +140,7 @@ impl Board {
         context: Arc<Context>,
         (machine, attempt): ([u8; 20], u32),
         first_round: u32,
-        files: StepFiles,
+        (files, cipher): (StepFiles, Cipher),
     ) -> Self {
         let next_step = context.spec.steps_before(first_round);
         Self {
@@ -143,6 +149,7 @@ impl Board {
             attempt,
             first_round,
             files,
+            cipher,
             applied: watch::Sender::new(next_step),
             state: Mutex::new(BoardState { next_step, ..BoardState::default() }),
             changed: Condvar::new(),
@@ -243,6 +250,9 @@ impl Board {
         total: &mut [i32],
     ) -> Result<bool, Failure> {
         let blocks = self.files.read_total(record.step)?;
+        if self.cipher.has_key() {
+            return Ok(self.add_shares(record, blocks, codec, total).is_some());
+        }
         let limit = self.spec().batch * gradient_limit(self.spec().batch).cast_unsigned();
         let is_complete = blocks.len() == block_count(total.len());
         let decoded = blocks.iter().zip(total.chunks_mut(BLOCK_VALUES));

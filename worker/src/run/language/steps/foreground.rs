@@ -14,7 +14,7 @@ use matrixai_proto::v1::{self, member_message::Kind};
 use matrixai_protocol::{
     Hash,
     language::SAMPLE_BYTES_MAX,
-    steps::{StepRecord, UNVERIFIED_SEGMENTS_MAX, checked_steps, digest_salt},
+    steps::{StepRecord, UNVERIFIED_SEGMENTS_MAX, checked_steps},
 };
 use std::{collections::BTreeSet, convert::Infallible};
 
@@ -260,12 +260,11 @@ impl Foreground<'_> {
             Kind::Started(v1::ExampleStarted { step, generation, example, last }),
         );
         if !std::mem::replace(&mut position.has_unsent, true) {
-            share.restart(digest_salt(&board.context.job, &board.machine, step));
+            share.restart(board.digest_salt(&board.machine, step));
         }
-        let mut hashes = vec![[0; 32]; block_count(share.sums().len())];
-        let mut on_block = |index: usize, sums: &[i32]| {
-            hashes[index] = send_block(board, turn, codec, index, sums)
-        };
+        let mut sent = vec![SentBlock::default(); block_count(share.sums().len())];
+        let mut on_block =
+            |index: usize, sums: &[i32]| sent[index] = send_block(board, turn, codec, index, sums);
         let throttle = &mut WhileCurrent { board, turn, pacer };
         // A GPU's share is sent afterwards, once the GPU has been confirmed to be sound.
         let sends_now = last && !model.is_on_gpu();
@@ -274,7 +273,7 @@ impl Foreground<'_> {
             false => share.add_deferred(model, batch.placed(example), throttle),
         };
         match added {
-            Ok(()) if sends_now => self.end_share(turn, &hashes, model),
+            Ok(()) if sends_now => self.end_share(turn, sent, model),
             Ok(()) => {}
             Err(Stopped) if model.device_failure().is_some() => return Err(Stopped),
             // Either the turn has ended, which discards the share, or the lease has.
@@ -291,22 +290,26 @@ impl Foreground<'_> {
         model.confirm()?;
         let blocks = self.share.sums().chunks(BLOCK_VALUES).enumerate();
         let send = |(index, sums)| send_block(self.board, turn, &mut self.codec, index, sums);
-        let hashes: Vec<Hash> = blocks.map(send).collect();
-        self.end_share(turn, &hashes, model);
+        let sent = blocks.map(send).collect();
+        self.end_share(turn, sent, model);
         Ok(())
     }
 
     fn end_share(
         &mut self,
         Turn { step, connection, generation }: Turn,
-        blocks: &[Hash],
+        blocks: Vec<SentBlock>,
         model: &Transformer,
     ) {
-        let (share, _) = self.share.record(self.board.machine, gradient_hash(blocks));
-        let samples =
-            model.sampling_report().iter().flat_map(|of| &of.samples).map(wire_sample).collect();
+        let (hashes, copies): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
+        let share =
+            self.board.masked(self.share.record(self.board.machine, gradient_hash(&hashes)).0);
+        // The samples are text, which the aggregator would show to the job's readers.
+        let report = model.sampling_report().filter(|_| !self.board.cipher.has_key());
+        let samples = report.iter().flat_map(|of| &of.samples).map(wire_sample).collect();
         let end = v1::ShareEnd { step, generation, share: Some((&share).into()), samples };
         let mut state = self.board.lock();
+        state.sent_blocks.insert(share.sum, copies);
         state.sent.entry(step).or_default().push(share);
         state.send(connection, Kind::ShareEnd(end));
         self.position.has_unsent = false;
@@ -321,19 +324,28 @@ fn wire_sample(
     v1::TrainingSample { prompt, completion, reward_e6: *reward_e6 }
 }
 
-/// Encodes and sends one block of a share, and returns its hash.
+/// The hash of a block that has been sent, and a copy of the block if it is encrypted.
+type SentBlock = (Hash, Vec<u8>);
+
+/// Encodes and sends one block of a share.
 fn send_block(
     board: &Board,
     turn: Turn,
     codec: &mut BlockCodec,
     index: usize,
     sums: &[i32],
-) -> Hash {
+) -> SentBlock {
     let (data, hash) = codec.encode(sums);
     let Turn { step, connection, generation } = turn;
+    let data = board.cipher.encrypt_gradient(
+        (&board.context.job, &board.machine),
+        (step, index as u32),
+        data,
+    );
+    let copy = if board.cipher.has_key() { data.clone() } else { Vec::new() };
     let block = v1::GradientBlock { step, generation, index: index as u32, data };
     board.lock().send(connection, Kind::Block(block));
-    hash
+    (hash, copy)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::{
     run::{failure::Failure, job::Job},
 };
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_encryption::TAG_BYTES;
 use matrixai_gradients::{BLOCK_BYTES_MAX, block_count};
 use matrixai_proto::v1::{
     self, aggregator_message::Kind as Received, command, gradients_client::GradientsClient,
@@ -217,13 +218,21 @@ async fn receive_total(
         .ok_or(Interruption::BadAggregator("a step's record is invalid"))?;
     board.applied.subscribe().wait_for(|applied| expected - applied < UNAPPLIED_MAX).await.ok();
     let mut blocks = Vec::new();
-    while blocks.len() < block_count(spec.parameters() as usize) {
+    while blocks.len() < board.blocks_of(&record) {
         match next(exchange).await {
-            Some(Received::Block(block)) if block.data.len() <= BLOCK_BYTES_MAX => {
+            Some(Received::Block(block)) if block.data.len() <= BLOCK_BYTES_MAX + TAG_BYTES => {
                 blocks.push(block.data)
             }
             Some(_) => return Err(Interruption::BadAggregator("a total is incomplete")),
             None => return Ok(()),
+        }
+    }
+    let mut sent = std::mem::take(&mut board.lock().sent_blocks);
+    for (share, received) in
+        record.shares.iter().zip(blocks.chunks_mut(block_count(spec.parameters() as usize)))
+    {
+        if let Some(own) = sent.get_mut(&share.sum).filter(|_| received.iter().all(Vec::is_empty)) {
+            received.swap_with_slice(own);
         }
     }
     let stored = Arc::clone(board);
