@@ -233,8 +233,8 @@ impl Agent {
         let deadline_ms = assignment.deadline_ms;
         if let Some(held) = self.held(key) {
             // The coordinator has sent an assignment that the worker already holds, possibly with a
-            // later deadline.
-            held.deadline_ms = deadline_ms;
+            // later deadline, or with a key that it lacked.
+            (held.deadline_ms, held.encrypted) = (deadline_ms, assignment.encrypted.clone());
             self.track_deadline(deadline_ms);
             return;
         }

@@ -98,6 +98,10 @@ impl Runners {
     pub(crate) fn start(&mut self, mut assignment: Assignment) {
         let key = self.env.keys.admit(&self.env.sealer, &mut assignment);
         let cipher = key.iter().flatten().map(|of| of.cipher.clone()).next().unwrap_or_default();
+        let training =
+            assignment.task.job().filter(|_| key.is_ok() && is_training(&assignment.task));
+        let admitted =
+            training.map_or(Ok(true), |job| self.env.trainings.admits(job, cipher.vault()));
         let cancel = Cancel::default();
         // Forget the cancellation tokens of the assignments that have already ended.
         self.running.retain(|_, cancel| cancel.is_held());
@@ -130,6 +134,12 @@ impl Runners {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
             let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
             let result = match &key {
+                Ok(_) if admitted.is_err() => {
+                    Err(Failure::internal("cannot record the key's fingerprint"))
+                }
+                Ok(_) if matches!(admitted, Ok(false)) => {
+                    Err(Failure::Rejected("another assignment of the same job had another key"))
+                }
                 Ok(_) => job
                     .cancel
                     .guard(perform(&job, &arrays, &assignment.task))
@@ -164,6 +174,13 @@ impl Runners {
     /// Cancels the async tasks (runners) of all running assignments.
     pub(crate) fn stop(&mut self) {
         std::mem::take(&mut self.running).into_values().for_each(|cancel| cancel.set());
+    }
+}
+
+fn is_training(task: &Task) -> bool {
+    match task {
+        Task::Dispute(dispute) => dispute.training.is_some(),
+        task => !matches!(task, Task::Array(_) | Task::Rerun(_) | Task::CheckAnswer(_)),
     }
 }
 

@@ -268,12 +268,12 @@ impl Batch {
         let begun_with = self.trust().cloned().unwrap_or_default();
         if is_batch_directory(&self.directory)
             && terms.trust.encrypts()
-            && terms.trust != begun_with
+            && !terms.trust.is_equivalent(&begun_with)
         {
             return Err(Error::usage(
                 "this batch was begun with another --trust or --disclose, which cannot change",
             )
-            .with_hint(": leave both out, or choose another directory with --out"));
+            .with_hint(if begun_with.encrypts() { ": leave both out, or choose another directory with --out" } else { ": continue it unencrypted with `--trust none`, or choose another directory with --out" }));
         }
         if begun_with.encrypts() {
             terms.trust = begun_with;

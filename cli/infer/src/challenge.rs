@@ -10,6 +10,7 @@ use matrixai_answers::{
     evidence::{self, EvidenceWriter},
     hashes::sealed_leaf,
 };
+use matrixai_client::proof::{RecordKind, SignedRecord};
 use matrixai_client::{
     Error, Result,
     disputes::Challenge,
@@ -128,6 +129,9 @@ impl<'a> StageAnswer<'a> {
     fn evidence(&self, hidden: &[u8]) -> Result<Vec<u8>> {
         let tokens =
             self.batch.journal.answer(self.request.position).map(token_ids).unwrap_or_default();
+        let signed =
+            SignedRecord::read(&self.batch.job_directory(&self.receipt.job), RecordKind::Inference);
+        let mask = signed.map(|signed| signed.mask).unwrap_or_default();
         let written = |given: usize| {
             let mut writer = EvidenceWriter::new(true);
             writer.push(hidden);
@@ -137,7 +141,7 @@ impl<'a> StageAnswer<'a> {
                 &tokens[..given],
                 &mut self.answer.clone(),
             );
-            bytes.filter(|_| self.receipt.evidence == hash)
+            bytes.filter(|_| self.receipt.evidence == mask.apply(hash))
         };
         let found = std::iter::once(0).chain((1..=tokens.len()).rev()).find_map(written);
         found.ok_or_else(|| unproven("a machine has not signed the input that its answer had"))

@@ -34,9 +34,9 @@ impl PinnedBundle {
         Self { vault, encryption, ..self }
     }
 
-    /// Describes the readers of encrypted jobs, for a plan.
-    pub fn readers_text(&self) -> Option<String> {
-        self.encryption.as_ref().map(ModelEncryption::readers_text)
+    /// Returns whether the jobs are encrypted.
+    pub const fn is_encrypted(&self) -> bool {
+        self.encryption.is_some()
     }
 
     fn cipher(&self) -> Cipher {

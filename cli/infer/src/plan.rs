@@ -110,6 +110,8 @@ pub struct Plan {
     /// The account's other machines that may answer a part of a batch.
     helpers: Vec<Candidate>,
     earlier: EarlierRentals,
+    /// The description of the readers, if the jobs are encrypted.
+    readers: Option<String>,
 }
 
 impl Placement {
@@ -357,6 +359,10 @@ impl Plan {
             fee_bp,
             listed_price: terms.listing.as_ref().map(CatalogListing::price_text),
             checking,
+            readers: terms
+                .encryption
+                .as_ref()
+                .map(matrixai_client::encryption::ModelEncryption::readers_text),
             verifying_owner,
             helpers,
             earlier,
@@ -453,7 +459,9 @@ impl Plan {
         lines.extend(self.checking.describe(&share, self.fee_bp));
         lines.push((
             "Readers",
-            "you, the machines' owners and the coordinators' operators".to_owned(),
+            self.readers.clone().unwrap_or_else(|| {
+                "you, the machines' owners and the coordinators' operators".to_owned()
+            }),
         ));
         lines
     }

@@ -33,9 +33,9 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
     let mut reader = reader_for(context, &mut terms, given).await?;
     let (mut batch, source) = open(args, &reader)?;
-    // A batch keeps the owners with which it was begun, whatever the context's default is now.
-    if is_batch_directory(&args.out) && args.market.encryption.trust.is_empty() {
-        terms.trust = batch.trust().cloned().unwrap_or_default();
+    // An encrypted batch keeps the owners with which it was begun, whatever the context's default is now.
+    if let Some(begun_with) = batch.trust().filter(|_| args.market.encryption.trust.is_empty()) {
+        terms.trust = begun_with.clone();
     }
     if source.is_none() && !args.here && !only_collects(args) && !batch.missing().is_empty() {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);

@@ -98,12 +98,12 @@ impl ModelMarketArgs {
         lines.extend(
             plan.describe(&pinned.model).into_iter().map(|(label, text)| line(label, &text)),
         );
-        lines.extend(pinned.readers_text().map(|text| line("Readers", &text)));
+
         if !self.plan {
             return confirm::announce(
                 &lines.join("\n"),
                 self.yes
-                    || (self.own_machines || plan.budget == 0 && pinned.readers_text().is_some())
+                    || (self.own_machines || plan.budget == 0 && pinned.is_encrypted())
                         && !plan.has_royalty(),
             )
             .map(|()| true);

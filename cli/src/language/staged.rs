@@ -79,6 +79,7 @@ pub(super) async fn run(
     let mut terms =
         market.terms(&context.default_trust, file.name.as_deref().unwrap_or("train"), Some(1))?;
     terms.admit_trust(&buyer).await?;
+    terms.stages.get_or_insert(1);
     let base = (options.model.as_deref(), options.adapter.as_deref());
     let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
     let directory = staged_output_directory(out, &options.job_name()?)?;

@@ -46,7 +46,7 @@ pub(super) async fn plan(buyer: &Buyer, arguments: Arguments<'_>) -> Result<JobP
     let PlannedBatch { out, batch, plan, .. } = prepare(buyer, arguments).await?;
     let mut lines = infer::describe(&batch);
     lines.extend(plan.describe(&batch.pinned().model).iter().map(|(label, of)| line(label, of)));
-    lines.extend(batch.pinned().readers_text().map(|text| line("Readers", &text)));
+
     lines.push(line("Answers", &format!("in {}, once the job has ended", out.display())));
     Ok(JobPlan { name: Some(JOB_NAME.to_owned()), summary: lines.join("\n") })
 }

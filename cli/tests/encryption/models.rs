@@ -3,7 +3,7 @@
 use super::dump_memory;
 use crate::{
     disputes::assert_convicted,
-    harness::{Cluster, trainings::weights},
+    harness::{Cluster, person::Person, trainings::weights},
     inference::{choices, market, swap_model, worker_of},
     language_models::buyer,
     serving::Server,
@@ -93,9 +93,9 @@ fn trainings_have_the_bits_of_plain_ones_and_a_proof() {
     fs::write(
         home.join("table.csv"),
         format!("{MARKER},y\n")
-            + &String::from_iter(
-                (0..200).map(|row| format!("{}.5,{}\n", row * 37 % 100, ["low", "high"][row * 37 % 100 / 50])),
-            ),
+            + &String::from_iter((0..200).map(|row| {
+                format!("{}.5,{}\n", row * 37 % 100, ["low", "high"][row * 37 % 100 / 50])
+            })),
     )
     .unwrap();
     let train = "train --model model.gguf --data texts.jsonl --batch 4 --rank 2 --seed 5";
@@ -130,6 +130,12 @@ fn trainings_have_the_bits_of_plain_ones_and_a_proof() {
     );
     assert_eq!(leaked(&cluster, &secrets), [""; 0]);
 
+    // A reader makes a proof of its own.
+    let job: Value = serde_json::from_slice(&read(&cluster, "table/receipt.json")).unwrap();
+    let (job, reader) = (job["job"].as_str().unwrap(), Person::new(&cluster, "reader"));
+    buyer(&cluster, &format!("job share {job} {}", reader.account)).unwrap();
+    reader.stdout_of("proof make shared --job", job);
+    reader.stdout_of("proof verify shared", "");
     fs::remove_file(home.join("rounds/proof/mask.key")).unwrap();
     assert!(cluster.attempt(&["proof", "verify", "rounds"]).unwrap_err().1.contains("mask.key"));
     for (options, reason) in [
@@ -242,4 +248,33 @@ fn batches_servers_and_gateways_answer_like_plain_ones_and_only_consent_convicts
     let found = leaked(&cluster, &secrets).join("; ");
     assert!(["text", "piece of model.gguf"].iter().all(|name| found.contains(name)), "{found}");
     cluster.assert_conserved();
+}
+
+#[test]
+fn a_context_encrypts_every_kind_of_job_by_default() {
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let owner = Person::new(&cluster, "owner");
+    super::add_machine(&owner, &mut cluster, "", super::OWN);
+    let me = Person::newcomer(cluster.home.path(), "me");
+    me.stdout_of(
+        &format!("login {} --name lab --key", cluster.addresses()[0]),
+        owner.key.to_str().unwrap(),
+    );
+    assert_eq!(me.run("context trust 775d2fa41c", "").status, 2);
+    me.stdout_of("context trust self", "");
+    fs::write(me.directory.join("model.gguf"), crate::inference::random_model(1)).unwrap();
+    me.write("texts.jsonl", &format!("{{\"text\": \"{MARKER}\"}}\n").repeat(8));
+    me.write("prompts.txt", MARKER);
+    me.write("job.toml", &format!("name = 'file'\ncommand = ['echo', '{MARKER}']\n"));
+    for command in [
+        &format!("run -- echo {MARKER}"),
+        "job submit job.toml --wait",
+        "infer --model model.gguf --input prompts.txt --max-tokens 4 --out answers",
+        "train --model model.gguf --data texts.jsonl --steps 2 --batch 2 --rank 2 --out adapter",
+    ] {
+        me.stdout_of(command, "");
+    }
+    assert_eq!(leaked(&cluster, &secrets(&cluster, &["me/model.gguf"])), [""; 0]);
+    me.stdout_of("run --trust none -- echo", MARKER);
+    assert!(leaked(&cluster, &secrets(&cluster, &[])).contains(&"text".to_owned()));
 }

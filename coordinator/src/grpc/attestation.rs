@@ -17,6 +17,7 @@ pub(super) fn signed(shared: &Shared, mut job: v1::Job) -> Result<v1::Envelope, 
     }
     (job.digest, job.drilling_units, job.drilling_accepted) = (Vec::new(), 0, 0);
     job.readers.clear();
+    job.trust.iter_mut().for_each(|trust| trust.keys.clear());
     for share in &mut job.shares {
         (share.speed, share.micro_ut) = (0, String::new());
     }

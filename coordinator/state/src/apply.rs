@@ -284,6 +284,11 @@ impl State {
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
             Command::Key(KeyCommand::Grant(job, keys)) => {
                 crate::custody::encryption::grant(self, account()?, job, keys)?;
+                self.jobs
+                    .get(&job)
+                    .iter()
+                    .flat_map(|row| &row.members)
+                    .for_each(|member| ctx.notify_machine(member.machine));
                 ctx.schedule_array(job);
                 Outcome::DONE
             }

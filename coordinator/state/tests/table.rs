@@ -87,6 +87,7 @@ scenarios![
     pool_verifiers,
     storage,
     storage_bills,
+    encrypted_disputes,
     encryption,
     pools,
     power,

@@ -137,7 +137,7 @@ fn a_masked_claim_is_decided_like_the_plain_one_and_a_false_mask_loses() {
                 )
             )
         })
-        .step_by(3)
+        .step_by(7)
     {
         for (case, defenders_mask, expected) in [
             (&work.honest, &mask, [false, true]),

@@ -65,7 +65,7 @@ fn array(key: &str) -> Assignment {
     let (spec, program) = (ArraySpec { tasks: 1, ..ArraySpec::default() }, Arc::default());
     let (owner, hosts) = ([2; 20], Vec::new());
     let array = Array {
-        key: None,
+        is_encrypted: false,
         job: [1; 20],
         owner,
         attempt: 1,

@@ -44,6 +44,9 @@ pub(super) const PROGRAM: &str = "program";
 /// The progress value that means that an assignment is complete, in millionths.
 pub(super) const ALL_E6: u32 = 1_000_000;
 
+/// The spec of a parsed data set, and the vault of its job if that is encrypted.
+type DatasetKey = (TrainingSpec, Option<matrixai_protocol::array::Vault>);
+
 /// The state that is shared by all runners, the async tasks that carry out assignments.
 pub(crate) struct RunnerEnv {
     /// The check that a worker makes if it runs only its owner's programs.
@@ -74,7 +77,7 @@ pub(crate) struct RunnerEnv {
     pub(crate) counters: Arc<Counters>,
     /// The most recently parsed data set, cached because a machine works on one job for many
     /// rounds.
-    pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
+    pub(crate) dataset: Mutex<Option<(DatasetKey, Arc<Dataset>)>>,
     /// The models, checkpoints and deltas of language model training jobs.
     pub(crate) trainings: Arc<TrainingStore>,
     /// The players that wait for the next round of their disputes.
@@ -217,10 +220,9 @@ impl Job {
 
     /// Returns the job's parsed data set.
     pub(super) async fn dataset(&self, context: &Arc<Context>) -> Result<Arc<Dataset>, Failure> {
-        let known = |slot: &Option<(TrainingSpec, Arc<Dataset>)>| {
-            slot.as_ref()
-                .filter(|(spec, _)| *spec == context.spec)
-                .map(|(_, data)| Arc::clone(data))
+        let key = (context.spec.clone(), self.cipher.vault());
+        let known = |slot: &Option<(DatasetKey, Arc<Dataset>)>| {
+            slot.as_ref().filter(|(known, _)| *known == key).map(|(_, data)| Arc::clone(data))
         };
         if let Some(data) = known(&self.env.dataset.lock().unwrap_or_else(PoisonError::into_inner))
         {
@@ -236,7 +238,7 @@ impl Job {
             .await?;
         let data = Arc::new(parsed.map_err(Failure::bad_data)?);
         let slot = &mut *self.env.dataset.lock().unwrap_or_else(PoisonError::into_inner);
-        *slot = Some((context.spec.clone(), Arc::clone(&data)));
+        *slot = Some((key, Arc::clone(&data)));
         Ok(data)
     }
 

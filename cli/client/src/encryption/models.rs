@@ -26,6 +26,16 @@ impl TrustOptions {
         !self.trust.is_empty()
     }
 
+    /// Returns whether two values name the same owners, in any order, and give the same consent.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        let owners = |of: &Self| {
+            std::collections::BTreeSet::from_iter(
+                of.trust.iter().map(|owner| owner.trim().to_lowercase()),
+            )
+        };
+        self.disclose == other.disclose && owners(self) == owners(other)
+    }
+
     /// Returns whether the buyer trusts only its own machines.
     pub fn is_only_self(&self) -> bool {
         self.encrypts()
@@ -240,8 +250,31 @@ impl Client {
     /// # Errors
     /// Fails like [`Self::job_cipher`].
     pub async fn open_model_job(&self, job: &v1::Job) -> Result<(Self, v1::Job)> {
-        let has_names = job.encryption().is_some_and(|trust| !trust.terms.is_empty());
+        let has_names = job.encryption().is_some()
+            && job.array.as_ref().is_none_or(|array| matrixai_views::ModelJob::of(array).is_some());
         let cipher = if has_names { self.job_cipher(&job.id).await? } else { Cipher::default() };
         Ok((self.with_names(cipher.clone()), cipher.mask().removed(job.clone())))
+    }
+
+    /// Returns the terms of an encrypted training or inference job, which unlike the rest of its description are authentic.
+    pub(super) fn trust_terms(cipher: &Cipher, job: &v1::Job) -> Result<v1::TrustTerms> {
+        let subject = match &job.array {
+            Some(array) => array.custody.clone().unwrap_or_default().bundle,
+            None => training_subject(&job.spec.clone().unwrap_or_default()),
+        };
+        Ok(cipher.decrypt_terms(&subject, job.encryption().map_or(&[], |trust| &trust.terms))?)
+    }
+
+    /// Returns the client with which the buyer reads and stores the inputs of a dispute about a job.
+    ///
+    /// # Errors
+    /// Fails with the name `cannot_dispute` if the job is encrypted and its buyer has not consented to disputes.
+    pub async fn for_dispute(&self, job: &[u8]) -> Result<Self> {
+        let (cipher, job) = (self.own_job_cipher(job).await?, self.job(job).await?);
+        if cipher.has_key() && !Self::trust_terms(&cipher, &job).is_ok_and(|terms| terms.discloses)
+        {
+            return Err(Error::refused("a result is wrong, but no referee may examine it, because the job is encrypted and was submitted without --disclose").named("cannot_dispute"));
+        }
+        Ok(self.with_names(cipher))
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     observer::Notice,
     state::JobState,
 };
-use matrixai_encryption::training_subject;
+
 use matrixai_encryption::{
     Cipher, KeyPurpose,
     ownership::{AccountKeys, seal_former_key},
@@ -265,23 +265,11 @@ impl Client {
                 .named("job_closed"));
         }
         // The ledger's list of owners is only a coordinator's word, whereas the bundle and the terms are authenticated.
-        let trusted = match (&job.array, &job.spec) {
-            (Some(array), _) if trust.terms.is_empty() => {
+        let trusted = match &job.array {
+            Some(array) if trust.terms.is_empty() => {
                 self.decrypt_bundle(&cipher, array).await?.trusted
             }
-            (Some(array), _) => {
-                cipher
-                    .decrypt_terms(&array.custody.clone().unwrap_or_default().bundle, &trust.terms)?
-                    .trusted
-            }
-            (None, spec) => {
-                cipher
-                    .decrypt_terms(
-                        &training_subject(&spec.clone().unwrap_or_default()),
-                        &trust.terms,
-                    )?
-                    .trusted
-            }
+            _ => Self::trust_terms(&cipher, &job)?.trusted,
         };
         let owners = Vec::from_iter(trusted.into_iter().map(TrustedOwner));
         let machines = self.trusted_machines(signer, &owners, id).await?.keys;

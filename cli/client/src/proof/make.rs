@@ -104,8 +104,9 @@ pub async fn make_with_local_weights(
         initial_weights::store(client, &directory, language, local_weights).await?;
     }
     signed.write(&directory.0)?;
+    // The signed record leaves out the readers, which can change after the job has closed.
     let writing = tokio::task::spawn_blocking({
-        let (directory, job) = (directory.clone(), job.clone());
+        let (directory, job) = (directory.clone(), v1::Job { readers: Vec::new(), ..job.clone() });
         move || write_model(&directory, &job, &transcript)
     });
     let (mut value, evaluation) =

@@ -148,10 +148,7 @@ async fn submit(
             Error::refused("only the job's owner can challenge its results").named("not_your_job")
         );
     }
-    if job.encryption().is_some_and(|trust| !trust.discloses) {
-        return Err(Error::refused("a result is wrong, but no referee may examine it, because the job is encrypted and was submitted without --disclose").named("cannot_dispute"));
-    }
-    let (writer, _) = client.open_model_job(&job).await?;
+    let writer = client.for_dispute(&challenge.job).await?;
     for input in &challenge.uploads {
         writer.upload(signer, input.bytes(), Readers::Job(challenge.job)).await?;
     }

@@ -53,7 +53,7 @@ pub(super) async fn play(
     let Challenge { job, mut inputs, uploads, .. } = challenge;
     inputs.extend(uploads.into_iter().map(|file| (sha256(&[file.bytes()]), file)));
     let mut dispute = client.dispute(&hex::encode(id)).await?;
-    let (reader, _) = client.open_model_job(&client.job(&job).await?).await?;
+    let reader = client.for_dispute(&job).await?;
     let program =
         std::env::current_exe().map_err(|error| Error::local("find this program", error))?;
     let machine = Computer::new(

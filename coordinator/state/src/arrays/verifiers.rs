@@ -270,6 +270,7 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
     // Without a verifier query, the job's own query limits who may read it. That of a serving job
     // does not, because it only selects the machine that serves.
     let is_trusted = |machine: &MachineRow| match state.custodies.verifier_query(job) {
+        _ if !state.can_decrypt(machine.id, job) => false,
         Some(query) => {
             let rental = machine.agreement.and_then(|id| state.agreement(id));
             match rental.and_then(|rental| state.market.offers().get(&rental.offer)) {

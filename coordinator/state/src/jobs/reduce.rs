@@ -138,8 +138,8 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let is_protected = |member: &Member| state.is_protected(job, member.machine);
-    let proven =
-        false_deltas::find_proven(state, row).filter(|of| !state.is_protected(job, of.culprit));
+    let proven = false_deltas::find_proven(state, row)
+        .filter(|of| !state.is_protected(job, of.culprit) || state.withholds_evidence(job));
     if let Some(ProvenFalseDelta { round, culprit, bystanders }) = proven {
         // Bystanders may still report a checkpoint made from the false delta, which must not count
         // against them. They rejoin in the next round.
@@ -148,7 +148,12 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
         }
         let reason =
             "its delta for a round differs from what the machines of two other owners computed";
-        failures::outvote(state, ctx, job, culprit, reason);
+        if state.is_protected(job, culprit) {
+            // No referee may examine the delta, so its machine leaves the job but keeps its pay.
+            failures::exclude(state, ctx, job, culprit, MemberStatus::Left);
+        } else {
+            failures::outvote(state, ctx, job, culprit, reason);
+        }
         return rounds::reopen(state, ctx, job, round, culprit);
     }
     let members = row.active().count();

@@ -7,6 +7,7 @@ use super::{
     replay_leases::{self, Candidate},
     settle, unchecked,
 };
+use crate::rows::disputes::Side;
 use crate::{
     beacon,
     closing::CloseReason,
@@ -157,7 +158,11 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
                 && (!needs_current_workers || state.machines.decoder_features().contains(&row.id));
             let reads = state.custodies.get(&job.id).is_none()
                 || state.machines.features().contains(&row.id);
-            row.may_be_hired() && members::can_hold(state, row.id, &job.spec) && computes && reads
+            row.may_be_hired()
+                && members::can_hold(state, row.id, &job.spec)
+                && computes
+                && reads
+                && state.can_decrypt(row.id, job.id)
         });
         let is_trusted = || query.is_none_or(|query| query.accepts(&OfferRows::of(state, offer)));
         let is_dismissed =
@@ -199,9 +204,15 @@ fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
 fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
     let Some(replay) = state.verdicts.replays.get(&(job, segment)) else { return Vec::new() };
     let reducers = state.reduced_alone(replay.round, job).map(|(_, machine)| machine);
+    // Without a referee, two dissenters would otherwise take turns at the buyer's expense.
+    let undisclosed = state
+        .disputes
+        .about(job, Subject::Replay(segment))
+        .filter(|_| state.withholds_evidence(job));
     [Some(replay.prover), replay.dissenter]
         .into_iter()
         .flatten()
+        .chain(undisclosed.filter_map(|row| row.machine(Side::Challenger)))
         .chain(reducers)
         .filter_map(|machine| state.machines.get(&machine).map(|row| state.party_of(row)))
         .collect()

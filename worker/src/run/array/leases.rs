@@ -187,7 +187,7 @@ mod tests {
         let spec = ArraySpec { tasks, ..ArraySpec::default() };
         let program = Arc::new(Program::default());
         Array {
-            key: None,
+            is_encrypted: false,
             listings: Vec::new(),
             volumes: Vec::new(),
             job: JOB,

@@ -163,6 +163,28 @@ impl TrainingStore {
         .await
     }
 
+    /// Returns whether an assignment with this vault may use a training's files. They are plaintext and outlive the
+    /// worker's memory of the job's key, so the first encrypted assignment records its vault beside them.
+    pub(in crate::run) fn admits(
+        &self,
+        job: [u8; 20],
+        vault: Option<[u8; 16]>,
+    ) -> io::Result<bool> {
+        let path = self.dir(job).join("vault");
+        match (fs::read(&path), vault) {
+            (Ok(recorded), vault) => Ok(vault.is_some_and(|vault| recorded == vault)),
+            (Err(error), _) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            (Err(_), None) => Ok(true),
+            (Err(_), Some(vault)) => {
+                let new = path.with_extension("new");
+                fs::create_dir_all(self.dir(job))
+                    .and_then(|()| fs::write(&new, vault))
+                    .and_then(|()| fs::rename(&new, &path))
+                    .map(|()| true)
+            }
+        }
+    }
+
     pub(super) fn dir(&self, job: [u8; 20]) -> PathBuf {
         self.root.join(hex::encode(job))
     }
