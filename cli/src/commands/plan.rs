@@ -15,7 +15,6 @@ use matrixai_client::{
     format::short_id,
     ids::IdKind,
     money::{mai, wire_mai},
-    
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
