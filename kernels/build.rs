@@ -3,6 +3,9 @@
 
 fn main() {
     println!("cargo:rerun-if-changed=driver");
+    if std::env::var_os("CARGO_FEATURE_CUDA").is_none() {
+        return;
+    }
     // The whole archive is linked so that its functions are defined before the linker reaches cust.
     // A real libcuda on the search path is then not needed, and does not become a dependency of the
     // binary.

@@ -116,7 +116,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 20] = [
+    let forbidden: [(&str, &[&str]); 21] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -167,6 +167,7 @@ fn forbidden_edges_are_absent() {
         ("matrixai-inference", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-rewards", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-vm", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-tasks", &["matrixai-state", "matrixai-worker", "matrixai-client"]),
         // Answers are protobuf messages that pass through channels, so this package needs `proto`
         // and tokio. Workers and clients both use it, so it may depend on neither.
         (

@@ -4,15 +4,20 @@ pub(crate) mod account;
 pub(crate) mod admin;
 pub(crate) mod array;
 pub(crate) mod artifact;
+#[cfg(feature = "servers")]
 pub(crate) mod audit;
+#[cfg(feature = "servers")]
 pub(crate) mod auditor;
 pub(crate) mod block;
+#[cfg(feature = "servers")]
 pub(crate) mod bootstrap;
 pub(crate) mod catalog;
 pub(crate) mod catalog_references;
 pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
+#[cfg(feature = "servers")]
+pub(crate) mod cluster_init;
 pub(crate) mod context;
 pub(crate) mod dispute;
 pub(crate) mod drill;
@@ -28,6 +33,7 @@ pub(crate) mod infer;
 mod infer_file;
 pub(crate) mod job;
 mod job_access;
+#[cfg(feature = "servers")]
 mod join_tokens;
 pub(crate) mod listing;
 pub(crate) mod login;
@@ -46,6 +52,7 @@ pub(crate) mod predict;
 pub(crate) mod progress;
 pub(crate) mod proof;
 mod records;
+#[cfg(feature = "servers")]
 mod recovery;
 pub(crate) mod relay;
 pub(crate) mod rent;
@@ -55,6 +62,7 @@ mod run_options;
 mod saves;
 pub(crate) mod serve;
 pub(crate) mod serve_rented;
+#[cfg(feature = "servers")]
 pub(crate) mod snapshot;
 pub(crate) mod spot_check;
 pub(crate) mod ssh;

@@ -42,3 +42,12 @@ pub(crate) fn blame_option(error: Error, options: &[(&str, String)]) -> Error {
         None => error,
     }
 }
+
+/// Returns the error of a subcommand that a build without the feature `servers` cannot run.
+#[cfg(not(feature = "servers"))]
+pub(crate) fn client_only() -> Error {
+    Error::usage(
+        "this build is only a client, and this command needs the coordinator's or the worker's \
+         code: use a full build, which runs on Linux",
+    )
+}

@@ -1,5 +1,20 @@
 //! The `matrixai` binary: runs coordinators, workers and all client subcommands.
 
+// A build without the servers parses the same options, so that it can explain what it lacks.
+#![cfg_attr(not(feature = "servers"), allow(dead_code, unused_imports, unused_variables))]
+
+/// Evaluates an expression that needs the coordinator's or the worker's code. A build without the
+/// feature `servers` yields an error instead.
+macro_rules! with_servers {
+    ($result:expr) => {{
+        #[cfg(feature = "servers")]
+        let result = $result;
+        #[cfg(not(feature = "servers"))]
+        let result = Err($crate::error::client_only());
+        result
+    }};
+}
+
 mod args;
 mod commands;
 mod confirm;
@@ -15,13 +30,16 @@ mod output;
 mod proof;
 mod queries;
 mod result;
+#[cfg(feature = "servers")]
 mod serve;
+#[cfg(feature = "servers")]
 mod share;
 mod stdin;
 mod tablefile;
 mod task_stream;
 mod terminal;
 mod trace_export;
+#[cfg(feature = "servers")]
 mod up;
 
 use args::{Cli, Subcommands, shape};
@@ -40,6 +58,7 @@ use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+#[cfg(feature = "servers")]
 const _: () = assert!(
     !matrixai_coordinator::plants::POSSIBLE,
     "the simulator's injected bugs must never be compiled into the product"
@@ -48,6 +67,7 @@ const _: () = assert!(
 fn main() -> ExitCode {
     // Workers re-execute this binary as a helper process for each core, so that case is handled
     // first to keep its startup fast.
+    #[cfg(feature = "servers")]
     if let Some(ended) = matrixai_worker::run_helper_process() {
         return ended.unwrap_or_else(|error| {
             output::note(&format!("matrixai: {error}"));
@@ -105,17 +125,19 @@ fn run(cli: Cli) -> Result<ExitCode> {
     }
     let result = match cli.verb {
         Subcommands::Coordinator(args) => {
-            serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output)
+            with_servers!(serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output))
         }
-        Subcommands::Worker(args) => {
+        Subcommands::Worker(args) => with_servers!({
             let options = serve::GlobalOptions {
                 cluster: (!cli.defaulted.cluster).then(|| cli.cluster.join(",")),
                 key: (!cli.defaulted.key).then_some(cli.key),
                 tls_ca: cli.tls_ca,
             };
             serve::worker(&args, &options, cli.output)
+        }),
+        Subcommands::Share(args) => {
+            with_servers!(share::run(&args, cli.tls_ca.as_deref(), cli.output))
         }
-        Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
         Subcommands::Serve(args) if args.served.here => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
         Subcommands::Completion { shell } => {
@@ -215,7 +237,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Port(args) => commands::port::run(&context, args).await,
         Subcommands::Stop { jobs } => commands::job::cancel(&context, &jobs, "stopped").await,
         Subcommands::Fetch(args) => commands::fetch::run(&context, &args).await,
-        Subcommands::Up(args) => up::run(args, context.format).await,
+        Subcommands::Up(args) => with_servers!(up::run(args, context.format).await),
         Subcommands::Cluster(subcommand) => commands::cluster::run(&context, subcommand).await,
         Subcommands::Admin(subcommand) => commands::admin::run(&context, subcommand).await,
         Subcommands::Account(subcommand) => commands::account::run(&context, subcommand).await,
@@ -242,12 +264,12 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Drill(subcommand) => commands::drill::run(&context, subcommand).await,
         Subcommands::Top { once } => commands::top::run(&context, once).await,
         Subcommands::Resend { envelope } => commands::resend(&context, &envelope).await,
-        Subcommands::Audit(args) => commands::audit::run(&context, args).await,
+        Subcommands::Audit(args) => with_servers!(commands::audit::run(&context, args).await),
         Subcommands::Auditor(args) => {
             if args.exit_with_parent {
-                serve::exit_when_stdin_closes();
+                stdin::exit_when_stdin_closes();
             }
-            commands::auditor::run(context, args).await
+            with_servers!(commands::auditor::run(context, args).await)
         }
         Subcommands::Coordinator(_)
         | Subcommands::Worker(_)

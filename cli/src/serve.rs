@@ -11,13 +11,14 @@ use crate::{
     args::{CoordinatorArgs, CoordinatorCommand, WorkerArgs},
     keys,
     output::{self, Format},
+    stdin::exit_when_stdin_closes,
 };
 use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_transport::settings::ConfigError;
 use matrixai_worker::{Config as WorkerConfig, StoredIdentity};
 use serde_json::json;
 use std::{
-    io::{self, Read as _},
+    io,
     os::unix::process::CommandExt as _,
     path::PathBuf,
     process::Command,
@@ -212,7 +213,9 @@ fn complete(
 fn save_memory_if_scarce() {
     let unset = FRUGAL_ALLOCATOR.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
     let unset: Vec<_> = unset.collect();
-    if unset.is_empty() || !(1..SCARCE_MEMORY_BYTES).contains(&matrixai_worker::total_bytes()) {
+    if unset.is_empty()
+        || !(1..SCARCE_MEMORY_BYTES).contains(&matrixai_telemetry::memory::total_bytes())
+    {
         return;
     }
     let mut args = std::env::args_os();
@@ -285,16 +288,6 @@ fn detach() {
             }
             std::thread::sleep(LOG_CHECK_INTERVAL);
         }
-    });
-}
-
-/// Exits when standard input closes. The parent holds the other end of the pipe, so the child never
-/// outlives it. Exiting immediately is safe, because everything acknowledged is already on disk.
-pub(crate) fn exit_when_stdin_closes() {
-    std::thread::spawn(|| {
-        let mut sink = [0; 64];
-        while matches!(std::io::stdin().read(&mut sink), Ok(read) if read > 0) {}
-        std::process::exit(0);
     });
 }
 

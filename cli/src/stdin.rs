@@ -14,7 +14,7 @@ use rustix::{
     io::ioctl_fionread,
 };
 use std::{
-    io::{self, IsTerminal as _},
+    io::{self, IsTerminal as _, Read as _},
     os::fd::{AsFd as _, BorrowedFd},
 };
 
@@ -58,6 +58,16 @@ fn has_input(input: BorrowedFd<'_>) -> bool {
 fn is_ready(input: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))
         == Ok(1)
+}
+
+/// Exits when standard input closes. The parent holds the other end of the pipe, so the child never
+/// outlives it. Exiting immediately is safe, because everything acknowledged is already on disk.
+pub(crate) fn exit_when_stdin_closes() {
+    std::thread::spawn(|| {
+        let mut sink = [0; 64];
+        while matches!(io::stdin().read(&mut sink), Ok(read) if read > 0) {}
+        std::process::exit(0);
+    });
 }
 
 #[cfg(test)]

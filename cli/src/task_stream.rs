@@ -10,7 +10,6 @@ use matrixai_proto::{
 use matrixai_ssh::HostKey;
 use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, ResumableStream, resumable};
 use matrixai_transport::Dialer;
-use matrixai_worker::relay_route;
 use prost::Message as _;
 use std::{io, time::Duration};
 use tokio::{
@@ -179,7 +178,8 @@ impl RemoteTask {
             .named("tampered"));
         }
         self.client.check_stream_answer(claim, &key.public(), &answer).await?;
-        let route = relay_route(relay);
+        let route =
+            matrixai_streams::RelayRoute::new(relay.url, relay.discovery_port, relay.ticket);
         let endpoint = Endpoint::bind(key, &route, &self.dialer).await;
         let endpoint = endpoint.map_err(|error| Error::local("open a QUIC endpoint", error))?;
         let addresses: Vec<_> = answer.addresses.iter().flat_map(|text| text.parse()).collect();

@@ -13,6 +13,7 @@
 //! next night catching up at double speed.
 
 use crate::plants::{Plant, planted};
+use matrixai_protocol::calendar::SKEW_MS_MAX;
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     collections::BTreeMap,
@@ -21,9 +22,6 @@ use std::{
 
 /// The maximum factor by which the ledger clock may run faster or slower than the monotonic clock.
 const RATE_MAX: u64 = 2;
-/// The skew between ledger time and a wall clock, in milliseconds, above which the operator is
-/// warned.
-pub const SKEW_MS_MAX: u64 = 60_000;
 
 /// The time for which a reading of another coordinator's clock stays valid. Its offset barely
 /// drifts in that time.

@@ -29,7 +29,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use cust::error::CudaError;
+use crate::cuda::error::CudaError;
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Kernel, Workload, digest};
 

@@ -13,6 +13,9 @@
 //! appears only in `fast::isa` and `exact` (SIMD intrinsics after feature detection, loads and
 //! stores), `pages` (one system call) and `gpu` (driver calls).
 mod cpu;
+#[cfg(not(feature = "cuda"))]
+#[path = "gpu/no_cuda.rs"]
+mod cuda;
 pub mod digest;
 mod dispatch;
 pub mod exact;
@@ -26,6 +29,8 @@ mod selftest;
 mod throttle;
 pub mod whetstone;
 
+#[cfg(feature = "cuda")]
+use cust as cuda;
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Workload, digest};
 

@@ -16,7 +16,7 @@ use crate::{
     hardware::VisibleGpus,
     invitation::parse_hex,
 };
-use matrixai_protocol::array::{GPUS_MAX, Resources, check_resources, is_host};
+use matrixai_protocol::array::{GPUS_MAX, Resources, is_host};
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
     Dialer, ServerIdentity, TlsFiles,
@@ -530,28 +530,7 @@ fn host<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 
 fn resources<'de, D: Deserializer<'de>>(from: D) -> Result<TaskResources, D::Error> {
     let text = String::deserialize(from)?;
-    parse_resources(&text).map(TaskResources).map_err(serde::de::Error::custom)
-}
-
-/// Parses a resource list such as `licence=2,radio=1`. An empty text gives an empty list.
-///
-/// # Errors
-/// Returns a message that names the invalid or repeated resource.
-pub fn parse_resources(text: &str) -> Result<Resources, String> {
-    let mut resources = Resources::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let one = part
-            .split_once('=')
-            .and_then(|(name, amount)| Some((name.trim(), amount.trim().parse().ok()?)));
-        let (name, amount) = one.ok_or_else(|| {
-            format!("{part:?} is not a valid resource: write NAME=AMOUNT, like licence=2")
-        })?;
-        if resources.insert(name.to_owned(), amount).is_some() {
-            return Err(format!("the resource {name:?} is listed twice"));
-        }
-    }
-    check_resources(&resources).map_err(|error| error.to_string())?;
-    Ok(resources)
+    matrixai_tasks::parse_resources(&text).map(TaskResources).map_err(serde::de::Error::custom)
 }
 
 /// Deserialises a list or a comma-separated string, because environment variables and flags cannot

@@ -51,11 +51,9 @@ mod swarm;
 mod tests;
 mod text;
 mod throttle;
-pub mod wasm;
 
 pub use availability::{AvailabilityCommand, set_availability};
 pub use config::{Config, DEFAULTS};
-pub use hardware::{free_bytes, total_bytes};
 pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
 pub use mesh::relay_route;

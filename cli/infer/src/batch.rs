@@ -296,12 +296,18 @@ impl Batch {
         Ok(())
     }
 
+    /// Returns whether the model is divided into pieces, or can still be.
+    #[must_use]
+    pub fn allows_stages(&self) -> bool {
+        !self.pinned.model.pieces.is_empty() || !is_batch_directory(&self.directory)
+    }
+
     /// Divides the model into pieces, so that it can be split into stages.
     ///
     /// # Errors
     /// Fails if the batch has been saved, since its hashes depend on the pieces.
     pub fn divide_model(&mut self, source: &InferenceSource) -> Result<()> {
-        if self.pinned.model.pieces.is_empty() && is_batch_directory(&self.directory) {
+        if !self.allows_stages() {
             let text = "this batch was begun without stages, and cannot continue with them";
             return Err(Error::usage(text).with_hint(": choose another directory with --out"));
         }

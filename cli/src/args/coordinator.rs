@@ -1,8 +1,17 @@
 //! The options of `coordinator` that say how it is reached and how it gets its certificate.
 
 use clap::Args;
-use matrixai_coordinator::tokens::TokenText;
-use std::path::PathBuf;
+use std::{fmt, path::PathBuf};
+
+/// An unparsed join token, which `Debug` omits.
+#[derive(Clone)]
+struct TokenText(String);
+
+impl fmt::Debug for TokenText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenText(…)")
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct AccessArgs {

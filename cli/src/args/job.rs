@@ -10,7 +10,7 @@ use matrixai_client::{
     sizes::mebibytes,
 };
 use matrixai_protocol::array::Resources;
-use matrixai_worker::config::parse_resources;
+use matrixai_tasks::parse_resources;
 use std::path::PathBuf;
 
 /// The first of the help headings that group the options of `run`.

@@ -37,6 +37,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     if let Some(begun_with) = batch.trust().filter(|_| args.market.encryption.trust.is_empty()) {
         terms.trust = begun_with.clone();
     }
+    if batch.trust().is_some() && args.market.encryption.trust == ["none"] {
+        return Err(Error::usage("this batch is encrypted, and cannot continue with `--trust none`")
+            .with_hint(": leave the option out, or choose another directory with --out"));
+    }
     if source.is_none() && !args.here && !only_collects(args) && !batch.missing().is_empty() {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);
         reader = reader_for(context, &mut terms, Some(model)).await?;
@@ -54,7 +58,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     };
     let (verdict, on_market) = if args.here {
         let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
-        let free = Some(matrixai_worker::free_bytes()).filter(|free| *free > 0);
+        let free = Some(matrixai_telemetry::memory::free_bytes()).filter(|free| *free > 0);
         let processor = resources::on_device(args.device, |device| {
             load_here(
                 &batch,
@@ -101,7 +105,9 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
                 .named("unanswered"));
             }
             let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
-            if Placement::needs_stages(&buyer, &terms, &batch.pinned().model).await? {
+            // If no machine is free for a batch that was begun whole, the plan reports that.
+            let may_divide = batch.allows_stages() || terms.stages.is_some();
+            if may_divide && Placement::needs_stages(&buyer, &terms, &batch.pinned().model).await? {
                 batch.divide_model(&source)?;
             }
             let plan = Plan::of(&buyer, &terms, &batch.pinned().model, workload).await?;

@@ -1,6 +1,6 @@
 //! `cluster evidence` and `cluster recover`, with which operators continue without a coordinator that has lied.
 
-use super::{CliContext, artifact};
+use super::{CliContext, artifact, verify::EVIDENCE_FIELD};
 use crate::{args::RecoverArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, proof};
@@ -14,8 +14,6 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, time::Duration};
 
-/// The field of an evidence file that holds the encoded proof.
-pub(super) const EVIDENCE_FIELD: &str = "equivocation";
 /// The maximum size of a report in bytes. It holds 32 MiB of certified entries, and the uncertified ones.
 const REPORT_BYTES_MAX: u64 = 512 << 20;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Implements `relay`, which runs until it is interrupted.
 pub(crate) async fn run(context: &CliContext, args: RelayArgs) -> Result<()> {
     if args.exit_with_parent {
-        crate::serve::exit_when_stdin_closes();
+        crate::stdin::exit_when_stdin_closes();
     }
     let tls = match args.tls_cert.as_ref().zip(args.tls_key.as_ref()) {
         Some((certificate, key)) => {

@@ -1,20 +1,26 @@
 //! `verify`: checks a receipt or an auditor's proof using only the file itself.
 
-use super::{CliContext, block::receipt, recovery};
+use super::{CliContext, block::receipt};
 use crate::{args::VerifyArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, proof};
+#[cfg(feature = "servers")]
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
+/// The field of an evidence file that holds the encoded proof.
+pub(super) const EVIDENCE_FIELD: &str = "equivocation";
+
 pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     let file = proof::read_receipt_file(&args.file)?;
     let (cluster_id, mut value, text) = match file["contradiction"].as_str() {
-        Some(proof) => verify_contradiction(proof).map_err(|reason| {
+        Some(proof) => with_servers!(verify_contradiction(proof).map_err(|reason| {
             Error::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
-        })?,
-        None if file.get(recovery::EVIDENCE_FIELD).is_some() => recovery::verify(&file)?,
+        }))?,
+        None if file.get(EVIDENCE_FIELD).is_some() => {
+            with_servers!(super::recovery::verify(&file))?
+        }
         None => receipt::verify(&file)?,
     };
     let cluster = hex::encode(cluster_id);
@@ -35,6 +41,7 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "servers")]
 fn verify_contradiction(proof: &str) -> std::result::Result<([u8; 32], Value, String), String> {
     let proof = STANDARD
         .decode(proof)

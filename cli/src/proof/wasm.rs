@@ -26,7 +26,7 @@ use matrixai_protocol::{
     philox::Draw,
     sha256,
 };
-use matrixai_worker::wasm::WasmJob;
+use matrixai_tasks::wasm::WasmJob;
 use std::{
     collections::BTreeSet,
     fs,

@@ -110,7 +110,7 @@ pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) 
                     ..EconomyArgs::default()
                 },
             };
-            cluster::init(&args, &Dialer::default()).await?;
+            crate::commands::cluster_init::init(&args, &Dialer::default()).await?;
         }
         Some(bootstrapped) => finish_bootstrap(bootstrapped, &members).await?,
     }

@@ -3,7 +3,7 @@
 use crate::harness::machine::{Behaviour, Machine};
 use matrixai_proto::v1::{self, TaskRecord, assignment::Task, command::Kind};
 use matrixai_protocol::reruns::ReportedFuel;
-use matrixai_worker::wasm::WasmJob;
+use matrixai_tasks::wasm::WasmJob;
 use prost::Message as _;
 use std::sync::OnceLock;
 

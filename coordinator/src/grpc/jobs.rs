@@ -107,7 +107,7 @@ impl Jobs for JobsService {
         let id = JobId(convert::id("job", &job)?);
         let reports =
             convert::reports(&state, id, from, convert::limit(limit, convert::LIST_DEFAULT));
-        reports.map(Response::new).ok_or_else(|| convert::unknown("array", &id))
+        reports.map(Response::new).ok_or_else(|| convert::unknown_array(&state, id))
     }
 
     async fn explain_array(
@@ -136,7 +136,7 @@ impl Jobs for JobsService {
         let state = self.shared.view_for(request.metadata()).await?;
         let LookAtTaskRequest { job, task, part, claim } = request.get_ref().clone();
         let id = JobId(convert::id("job", &job)?);
-        let row = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
+        let row = state.array(id).ok_or_else(|| convert::unknown_array(&state, id))?;
         read_access::check_job(&state, claim.as_ref(), id)?;
         let nothing =
             || Status::not_found("this task is not running, or has not written any output yet");

@@ -53,6 +53,9 @@ const STATES: [&str; 13] = [
     "failed",
     "rejected",
 ];
+const STAGES: [&str; 4] = ["queued", "playing", "judging", "closed"];
+const VERDICTS: [&str; 6] =
+    ["defender_lost", "challenger_lost", "both_lost", "stored", "undecided", "dropped"];
 const UNMEASURED: &str = "unmeasured";
 const CLASSES: [&str; 4] = ["laptop", "workstation", "accelerator", UNMEASURED];
 
@@ -121,6 +124,8 @@ fn count(state: &State) -> MetricsPage {
     market(state, &mut sheet);
     machines(state, &mut sheet);
     jobs(state, &mut sheet);
+    disputes(state, &mut sheet);
+    volumes(state, &mut sheet);
     sheet.0
 }
 
@@ -270,6 +275,37 @@ fn jobs(state: &State, sheet: &mut Replicated) {
          to a machine",
         "state",
         tasks,
+    );
+}
+
+fn disputes(state: &State, sheet: &mut Replicated) {
+    let (mut stages, mut verdicts) = (zeros(STAGES), zeros(VERDICTS));
+    for row in state.disputes() {
+        *stages.entry(row.stage.as_str()).or_default() += 1.0;
+        if let Some(verdict) = row.verdict {
+            *verdicts.entry(verdict.as_str()).or_default() += 1.0;
+        }
+    }
+    sheet.by("matrixai_disputes", "Number of disputes, by stage", "stage", stages);
+    sheet.by(
+        "matrixai_dispute_verdicts",
+        "Number of decided disputes, by verdict",
+        "verdict",
+        verdicts,
+    );
+}
+
+fn volumes(state: &State, sheet: &mut Replicated) {
+    let (count, bytes) = state
+        .volumes()
+        .fold((0.0, 0.0), |(count, bytes), row| (count + 1.0, bytes + row.bytes as f64));
+    sheet.one("matrixai_volumes", "Number of volumes", count);
+    sheet.one("matrixai_volume_bytes", "Total size of the files in all volumes", bytes);
+    let lost = state.newest_job_ids().flat_map(|job| state.unsaved_volumes(job)).count();
+    sheet.one(
+        "matrixai_volume_saves_lost",
+        "Number of times that a job left its machine without the final save of a volume",
+        lost as f64,
     );
 }
 

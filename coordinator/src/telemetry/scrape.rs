@@ -47,6 +47,25 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
         "peer",
         lags,
     );
+    own.add(
+        "matrixai_tolerated_dishonest_coordinators",
+        "Number of dishonest coordinators that the certified log tolerates",
+        status.tolerates.into(),
+    );
+    own.add(
+        "matrixai_equivocations",
+        "Number of proofs that this coordinator holds of a member that signed two entries for one position",
+        status.equivocations.len() as f64,
+    );
+    if let Some(tls) = shared.certificates() {
+        let expiries = [("own", tls.own_expiry_s()), ("authority", tls.authority_expiry_s())];
+        own.add_labelled(
+            "matrixai_certificate_expiry_seconds",
+            "Time at which a TLS certificate expires, in seconds since the Unix epoch",
+            "certificate",
+            expiries.into_iter().filter_map(|(of, expiry_s)| Some((of, expiry_s? as f64))),
+        );
+    }
     let mut page = metrics.text().map_err(|error| error.to_string())?;
     page.push_str(own.text());
     if let Ok(state) = shared.stale_view() {

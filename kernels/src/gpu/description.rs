@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use cust::CudaFlags;
-use cust::device::{Device, DeviceAttribute};
-use cust::sys::{CUuuid, cuDeviceGetUuid};
+use crate::cuda::CudaFlags;
+use crate::cuda::device::{Device, DeviceAttribute};
+use crate::cuda::sys::{CUuuid, cuDeviceGetUuid};
 
 use super::DriverError;
 use super::device::{capability, open_driver};
@@ -61,7 +61,7 @@ pub fn list_gpus(library: Option<&Path>) -> Result<Vec<GpuDescription>, DriverEr
     if !open_driver(library) {
         return Ok(Vec::new());
     }
-    let count = cust::init(CudaFlags::empty()).and_then(|()| Device::num_devices());
+    let count = crate::cuda::init(CudaFlags::empty()).and_then(|()| Device::num_devices());
     match count.map_err(DriverError::from) {
         Ok(count) => Ok((0..count).map(describe).collect()),
         Err(DriverError::NO_DEVICE) => Ok(Vec::new()),

@@ -1,23 +1,26 @@
 //! A CUDA device and context, with all kernels loaded.
 #![allow(unsafe_code)]
 
-use std::ffi::{CString, c_char, c_int};
+use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 
-use cust::context::{Context, ContextFlags, CurrentContext};
-use cust::device::DeviceAttribute;
-use cust::error::CudaResult;
+use crate::cuda::context::{Context, ContextFlags, CurrentContext};
+use crate::cuda::device::DeviceAttribute;
+use crate::cuda::error::CudaResult;
+#[cfg(not(feature = "cuda"))]
+use crate::cuda::loader::matrixai_cuda_open;
 
 use super::module::Modules;
 
 /// The driver that this process has opened, if any. A process can open only one.
 static OPENED: Mutex<Option<Option<CString>>> = Mutex::new(None);
 
+#[cfg(feature = "cuda")]
 unsafe extern "C" {
     /// Loads the driver library. It is defined in `driver/forward.c`.
-    fn matrixai_cuda_open(path: *const c_char) -> c_int;
+    fn matrixai_cuda_open(path: *const std::ffi::c_char) -> std::ffi::c_int;
 }
 
 /// Opens this machine's CUDA driver, or `library` in its place. Returns false if there is no driver
@@ -58,7 +61,7 @@ pub(super) struct Device {
 
 impl Device {
     pub(super) fn new(ordinal: u32) -> CudaResult<Self> {
-        let device = cust::device::Device::get_device(ordinal)?;
+        let device = crate::cuda::device::Device::get_device(ordinal)?;
         let (attribute, capability) = (|which| device.get_attribute(which), capability(device)?);
         let context = Context::new(device)?;
         // Block instead of spinning, so that waiting does not occupy a CPU core. Drivers that
@@ -90,7 +93,7 @@ impl Device {
     }
 }
 
-pub(super) fn capability(device: cust::device::Device) -> CudaResult<(i32, i32)> {
+pub(super) fn capability(device: crate::cuda::device::Device) -> CudaResult<(i32, i32)> {
     let major = device.get_attribute(DeviceAttribute::ComputeCapabilityMajor)?;
     Ok((major, device.get_attribute(DeviceAttribute::ComputeCapabilityMinor)?))
 }

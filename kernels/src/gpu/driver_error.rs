@@ -1,16 +1,19 @@
 //! The errors of the CUDA driver, including those that are newer than cust.
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::CStr;
 use std::fmt;
 
-use cust::error::CudaError;
-use cust::sys::CUresult;
+use crate::cuda::error::CudaError;
+#[cfg(not(feature = "cuda"))]
+use crate::cuda::loader::{matrixai_cuda_error_text, matrixai_cuda_unknown_code};
+use crate::cuda::sys::CUresult;
 
 // These functions are defined in `driver/forward.c`.
+#[cfg(feature = "cuda")]
 unsafe extern "C" {
-    safe fn matrixai_cuda_unknown_code() -> c_int;
-    safe fn matrixai_cuda_error_text(code: c_int) -> *const c_char;
+    safe fn matrixai_cuda_unknown_code() -> std::ffi::c_int;
+    safe fn matrixai_cuda_error_text(code: std::ffi::c_int) -> *const std::ffi::c_char;
 }
 
 /// A failed call of the CUDA driver. The number is the driver's own `CUresult`.

@@ -6,13 +6,15 @@
 //! owner of both drops the queue first.
 #![allow(unsafe_code)]
 
-use cust::context::CurrentContext;
-use cust::error::CudaResult;
-use cust::event::{Event, EventFlags};
-use cust::function::{Function, GridSize};
-use cust::launch;
-use cust::memory::{AsyncCopyDestination, DeviceBuffer, DeviceCopy, DevicePointer, LockedBuffer};
-use cust::stream::{Stream, StreamFlags, StreamWaitEventFlags};
+use crate::cuda::context::CurrentContext;
+use crate::cuda::error::CudaResult;
+use crate::cuda::event::{Event, EventFlags};
+use crate::cuda::function::{Function, GridSize};
+use crate::cuda::launch;
+#[cfg(feature = "cuda")]
+use crate::cuda::memory::AsyncCopyDestination;
+use crate::cuda::memory::{DeviceBuffer, DeviceCopy, DevicePointer, LockedBuffer};
+use crate::cuda::stream::{Stream, StreamFlags, StreamWaitEventFlags};
 
 use super::GpuError;
 use super::duty_cycle::DutyCycle;
@@ -30,11 +32,13 @@ pub(super) const GRID_MAX: u32 = 65_535;
 pub(super) const OPS_AT_ONCE: u64 = 1 << 38;
 
 /// A Philox key with the alignment that the device requires.
-#[derive(Debug, Clone, Copy, DeviceCopy)]
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(feature = "cuda", derive(DeviceCopy))]
 #[repr(C, align(8))]
 pub(super) struct Key(pub(super) [u32; 2]);
 
-#[derive(Debug, Clone, Copy, DeviceCopy)]
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(feature = "cuda", derive(DeviceCopy))]
 #[repr(C)]
 pub(super) struct Shape {
     pub(super) rows: u32,
@@ -71,7 +75,8 @@ impl Shape {
 }
 
 /// The place in GPU memory to which a kernel writes the digests of its output rows.
-#[derive(Debug, Clone, Copy, DeviceCopy)]
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(feature = "cuda", derive(DeviceCopy))]
 #[repr(C)]
 pub(super) struct Digests {
     pub(super) sums: DevicePointer<u64>,

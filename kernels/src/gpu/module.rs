@@ -2,10 +2,10 @@
 //! cache.
 #![allow(unsafe_code)]
 
-use cust::error::{CudaError, CudaResult};
-use cust::function::Function;
-use cust::module::Module;
-use cust::sys::{CUfunction_attribute_enum, cuFuncSetAttribute, cudaError_enum};
+use crate::cuda::error::{CudaError, CudaResult};
+use crate::cuda::function::Function;
+use crate::cuda::module::Module;
+use crate::cuda::sys::{CUfunction_attribute_enum, cuFuncSetAttribute, cudaError_enum};
 
 /// The PTX of one file in `cuda/`, compiled for Turing and for Ampere or later.
 struct Source {

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::AtomicBool;
 
-use cust::memory::DeviceBuffer;
-use cust::module::Module;
+use crate::cuda::memory::DeviceBuffer;
+use crate::cuda::module::Module;
 use matrixai_protocol::drilling::Kernel;
 
 use super::duty_cycle::DutyCycle;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 
-use cust::memory::{DeviceBuffer, LockedBuffer};
+use crate::cuda::memory::{DeviceBuffer, LockedBuffer};
 use matrixai_protocol::drilling::{Kernel, Workload};
 
 use super::device::Device;

@@ -2,6 +2,10 @@
 
 const DAY_MS: u64 = 86_400_000;
 
+/// The skew between ledger time and a wall clock, in milliseconds, above which the operator is
+/// warned.
+pub const SKEW_MS_MAX: u64 = 60_000;
+
 /// Formats milliseconds since the Unix epoch as a UTC time such as `2026-11-22 10:41:26`.
 #[must_use]
 pub fn format_utc(ms: u64) -> String {

@@ -56,6 +56,13 @@ pub struct RelayRoute {
     pub ticket: String,
 }
 
+impl RelayRoute {
+    /// Returns the route that a coordinator has named. A port that is out of range counts as none.
+    pub fn new(url: String, discovery_port: u32, ticket: String) -> Self {
+        Self { url, discovery_port: discovery_port.try_into().unwrap_or(0), ticket }
+    }
+}
+
 impl std::fmt::Debug for RelayRoute {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RelayRoute").field("url", &self.url).finish_non_exhaustive()

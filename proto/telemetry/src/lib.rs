@@ -7,6 +7,7 @@
 
 mod export;
 mod job;
+pub mod memory;
 mod metrics_page;
 mod process;
 mod server;

@@ -162,6 +162,17 @@ impl Certificates {
         Some(certificates(&self.files.ca, self.current().bytes.first()?).ok()?.first()?.to_vec())
     }
 
+    /// Returns the expiry of this process's own certificate, in seconds since the Unix epoch.
+    pub fn own_expiry_s(&self) -> Option<i64> {
+        expiry_s(self.current().own?.key.cert.first()?)
+    }
+
+    /// Returns the latest expiry of the trusted authorities, in seconds since the Unix epoch. During
+    /// a rotation, that is the successor's.
+    pub fn authority_expiry_s(&self) -> Option<i64> {
+        self.authorities().iter().filter_map(expiry_s).max()
+    }
+
     /// Returns the certificates of all trusted authorities.
     pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
         let pem = self.current().bytes.into_iter().next().unwrap_or_default();
@@ -176,6 +187,11 @@ impl Certificates {
     fn current(&self) -> Loaded {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+fn expiry_s(certificate: &CertificateDer<'_>) -> Option<i64> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(parsed.validity().not_after.timestamp())
 }
 
 /// A certificate resolver that presents the newest certificate in every handshake.

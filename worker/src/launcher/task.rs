@@ -21,6 +21,10 @@ use super::{
 use crate::hardware::PCI_BUS_ORDER;
 use matrixai_container::remove;
 use matrixai_proto::v1::{Bundle, TaskRecord, Variable};
+use matrixai_tasks::{
+    Placeholders,
+    outcomes::{EXITED, INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT, not_started},
+};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Access, OFlags, access, fcntl_setfl},
@@ -38,10 +42,6 @@ use wait4::Wait4 as _;
 /// The final outcomes of a task, ordered by their numbers in a chunk's hash.
 pub(crate) const FINAL_OUTCOMES: [&str; 5] =
     [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
-pub(crate) const EXITED: &str = "exited";
-pub(crate) const SIGNALLED: &str = "signalled";
-pub(crate) const TIMED_OUT: &str = "timed_out";
-pub(crate) const NOT_STARTED: &str = "not_started";
 /// An internal outcome: this machine cannot start programs, so the worker returns the lease.
 pub(crate) const UNABLE: &str = "unable";
 /// An internal outcome: the task was preempted or never started, and runs again later.
@@ -54,8 +54,6 @@ pub(crate) const SPENT: &str = "spent";
 /// An internal message: the task is still running and is ready for the next chunk of its standard
 /// input.
 pub(crate) const WANTS_INPUT: &str = "wants_input";
-/// The task exited with 0, but a requested output file or part of its standard input is missing.
-pub(crate) const INCOMPLETE: &str = "incomplete";
 
 /// The interval at which a task's memory is sampled and its orphans are reaped. The first poll
 /// comes sooner, so that short tasks are sampled too. Tasks queued behind one that runs longer than
@@ -471,13 +469,6 @@ impl TaskExecutor {
     }
 }
 
-/// Returns the record of a task whose program could not be started.
-pub(crate) fn not_started(record: TaskRecord, reason: &str) -> TaskRecord {
-    let stderr = format!("{reason}\n").into_bytes();
-    let stderr_bytes = stderr.len() as u64;
-    TaskRecord { end: NOT_STARTED.to_owned(), stderr, stderr_bytes, ..record }
-}
-
 /// Returns the initial record of a task that has not started yet.
 pub(crate) fn initial_record(request: &LaunchRequest) -> TaskRecord {
     TaskRecord {
@@ -501,31 +492,9 @@ fn end(ended: &ProcessResult) -> (&'static str, i32) {
     ended.status.and_then(|status| status.code()).map_or((SIGNALLED, signal), |code| (EXITED, code))
 }
 
-/// Substitutes a task's `{index}` and `{line}` in a text. Doubled braces escape a placeholder:
-/// `{{index}}` becomes `{index}`.
+/// Substitutes a task's `{index}` and `{line}` in a text.
 pub(crate) fn substitute(text: &str, request: &LaunchRequest) -> String {
-    if !text.contains('{') {
-        return text.to_owned();
-    }
-    let index = request.visible_index().to_string();
-    let placeholders =
-        [Some(("{index}", index.as_str())), request.line.as_deref().map(|line| ("{line}", line))];
-    let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some(at) = rest.find('{') {
-        let (before, from) = rest.split_at(at);
-        filled.push_str(before);
-        let resolve_program = placeholders.iter().flatten().find_map(|(position, value)| {
-            let own = from
-                .strip_prefix('{')
-                .and_then(|inner| inner.strip_prefix(position)?.strip_prefix('}'));
-            own.map(|after| (*position, after))
-                .or_else(|| Some((*value, from.strip_prefix(position)?)))
-        });
-        let (put, after) = resolve_program.unwrap_or_else(|| from.split_at(1));
-        filled.push_str(put);
-        rest = after;
-    }
-    filled + rest
+    Placeholders { index: request.visible_index(), line: request.line.as_deref() }.substitute(text)
 }
 
 /// Resolves a program name to the first executable file in `path`, whose entries may be relative to

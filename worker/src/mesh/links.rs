@@ -34,8 +34,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the route to the relay that a coordinator has named.
 pub fn relay_route(relay: RelayAccess) -> RelayRoute {
-    let discovery_port = relay.discovery_port.try_into().unwrap_or(0);
-    RelayRoute { url: relay.url, discovery_port, ticket: relay.ticket }
+    RelayRoute::new(relay.url, relay.discovery_port, relay.ticket)
 }
 
 /// The newest announcement of another machine, and the number of consecutive failures to reach it.

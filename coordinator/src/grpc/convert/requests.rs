@@ -40,3 +40,11 @@ pub(crate) fn optional_id(field: &str, bytes: &[u8]) -> Result<Option<[u8; 20]>,
 pub(crate) fn unknown(what: &str, id: &dyn fmt::Display) -> Status {
     Status::not_found(format!("there is no {what} {id}"))
 }
+
+/// Returns the NOT_FOUND status for a job that has no tasks, because it is a training or does not exist.
+pub(crate) fn unknown_array(state: &matrixai_state::State, id: matrixai_state::ids::JobId) -> Status {
+    if state.job(id).is_none() {
+        return unknown("array", &id);
+    }
+    Status::not_found(format!("job {id} is a training, which has no tasks or logs: follow it with `matrixai job watch`"))
+}

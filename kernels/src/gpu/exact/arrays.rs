@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cust::memory::DeviceBuffer;
+use crate::cuda::memory::DeviceBuffer;
 
 use super::loaded::LoadedDevice;
 use crate::exact::WeightFormat;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use cust::error::CudaError;
-use cust::module::Module;
+use crate::cuda::error::CudaError;
+use crate::cuda::module::Module;
 
 use crate::gpu::{DriverError, device::Device, module::EXACT};
 

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 use std::{ptr, slice, thread};
 
-use cust::memory::{DeviceBuffer, LockedBuffer};
-use cust::stream::{Stream, StreamFlags};
-use cust::sys::{self, CUresult, CUstream};
+use crate::cuda::memory::{DeviceBuffer, LockedBuffer};
+use crate::cuda::stream::{Stream, StreamFlags};
+use crate::cuda::sys::{self, CUresult, CUstream};
 
 use super::arrays::{Allocation, DeviceArray, DeviceMatrix, DeviceWeights, Word, dimension};
 use super::loaded::{DeviceError, LoadedDevice};
@@ -113,7 +113,7 @@ impl GpuStream {
     /// Returns the device's free memory in bytes, or 0 after a failure.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
-        self.attempt(|| Ok(cust::memory::mem_get_info()?.0 as u64)).unwrap_or(0)
+        self.attempt(|| Ok(crate::cuda::memory::mem_get_info()?.0 as u64)).unwrap_or(0)
     }
 
     /// Sets an array's length. The contents are then arbitrary.

@@ -8,12 +8,12 @@ use crate::{
     agent::{Array, Event},
     artifacts::blocking,
     run::{failure::Failure, job::Job},
-    wasm::WasmJob,
 };
 use futures::future::try_join_all;
 use matrixai_encryption::DataRole;
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::array::BUNDLE_BYTES_MAX;
+use matrixai_tasks::wasm::WasmJob;
 use matrixai_vm::Interrupted;
 use std::{
     mem,

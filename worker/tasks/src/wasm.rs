@@ -1,9 +1,10 @@
 //! Maps a job of the virtual machine to executions, and those to task records. Workers and the
 //! verifier of a receipt share this code, and every step of it is part of the protocol.
 
-use crate::launcher::{
-    EXITED, INCOMPLETE, SIGNALLED, TIMED_OUT, initial_record, matches_pattern, not_started,
-    substitute, wire::LaunchRequest,
+use crate::{
+    Placeholders,
+    outcomes::{EXITED, INCOMPLETE, SIGNALLED, TIMED_OUT, not_started},
+    patterns::matches_pattern,
 };
 use matrixai_proto::{
     catalog::root_of,
@@ -111,7 +112,7 @@ impl WasmJob {
 
     /// Keeps the listings under these names out of the tasks' records. `contents` are their bytes.
     #[must_use]
-    pub(crate) fn concealing(self, concealed: Vec<String>, contents: &[u8]) -> Self {
+    pub fn concealing(self, concealed: Vec<String>, contents: &[u8]) -> Self {
         let blinding =
             (!concealed.is_empty()).then(|| sha256(&[b"MatrixAI/listing/blinding/v1", contents]));
         Self { concealed, blinding, ..self }
@@ -134,28 +135,29 @@ impl WasmJob {
         line: Option<String>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<(TaskRecord, LargeOutputs), Interrupted> {
-        let request = LaunchRequest { index, attempt: 1, stands_for, line, ..Default::default() };
-        let record = TaskRecord { stands_for, ..initial_record(&request) };
-        if self.argument_bytes(&request) > ARGUMENTS_BYTES_MAX {
+        let task = Placeholders { index: stands_for.unwrap_or(index), line: line.as_deref() };
+        let bundle_revision = v1::Bundle::REVISION;
+        let record =
+            TaskRecord { index, attempt: 1, stands_for, bundle_revision, ..Default::default() };
+        if self.argument_bytes(task) > ARGUMENTS_BYTES_MAX {
             let reason = "its arguments and environment exceed 16 MiB";
             return Ok((not_started(record, reason), Vec::new()));
         }
-        let mut execution = matrixai_vm::run(&self.module, self.invocation(&request), proceed)?;
+        let mut execution = matrixai_vm::run(&self.module, self.invocation(task), proceed)?;
         // A buyer could stop the program after each byte that it reads, and guess that byte from the
         // plain hash of its memory.
         if let Some(blinding) = &self.blinding {
             execution.memory_hash = sha256(&[blinding, &execution.memory_hash]);
         }
-        let kept: Vec<String> =
-            self.bundle.outputs.iter().map(|of| substitute(of, &request)).collect();
+        let kept: Vec<String> = self.bundle.outputs.iter().map(|of| task.substitute(of)).collect();
         let mut large = LargeOutputs::new();
         let outputs = kept_files(&execution.files, &kept, &self.concealed, &mut large, proceed)?;
         Ok(complete(TaskRecord { outputs, ..record }, execution, large))
     }
 
     /// Returns an upper bound on the size of all texts after their placeholders are replaced.
-    fn argument_bytes(&self, request: &LaunchRequest) -> usize {
-        let line = request.line.as_ref().map_or(0, String::len);
+    fn argument_bytes(&self, task: Placeholders<'_>) -> usize {
+        let line = task.line.map_or(0, str::len);
         let v1::Bundle { argv, env, outputs, .. } = &self.bundle;
         let texts = argv.iter().chain(outputs).chain(env.iter().map(|of| &of.value));
         let sizes =
@@ -163,19 +165,18 @@ impl WasmJob {
         sizes.fold(line, usize::saturating_add)
     }
 
-    fn invocation(&self, request: &LaunchRequest) -> Invocation {
-        let index = request.visible_index();
+    fn invocation(&self, task: Placeholders<'_>) -> Invocation {
+        let index = task.index;
         let own = [
             ("MATRIXAI_INDEX", Some(index.to_string())),
             ("MATRIXAI_TASKS", Some(self.tasks.to_string())),
-            ("MATRIXAI_LINE", request.line.clone()),
+            ("MATRIXAI_LINE", task.line.map(str::to_owned)),
         ];
         let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let given =
-            self.bundle.env.iter().map(|of| (of.name.clone(), substitute(&of.value, request)));
+        let given = self.bundle.env.iter().map(|of| (of.name.clone(), task.substitute(&of.value)));
         let v1::VirtualMachine { seed, fuel_max: fuel, memory_bytes, .. } = self.settings;
         Invocation {
-            args: self.bundle.argv.iter().map(|word| substitute(word, request)).collect(),
+            args: self.bundle.argv.iter().map(|word| task.substitute(word)).collect(),
             env: own.chain(given).collect(),
             seed: task_seed(seed, index),
             stdin: self.bundle.stdin.as_ref().map(|input| input.data.clone()).unwrap_or_default(),
