@@ -30,8 +30,9 @@ spec:
   # Additional replicas do not join automatically. Add them with `matrixai cluster add`.
   replicas: 3
   podManagementPolicy: Parallel
-  # This gives a restarted coordinator time to catch up before a rolling update stops the next one.
-  minReadySeconds: 30
+  # This gives a restarted coordinator time to catch up before a rolling update stops the next one. The others may not reach it during
+  # the first 30 s, for which cluster DNS usually caches its old address.
+  minReadySeconds: 60
   selector:
     matchLabels: {app.kubernetes.io/name: matrixai-coordinator}
   template:

@@ -15,6 +15,7 @@ metadata:
   name: worker
 spec:
   serviceName: workers
+  # Each replica needs its owner's key in the Secret matrixai-owners, under the name POD.key.
   replicas: 3
   podManagementPolicy: Parallel
   selector:
@@ -36,16 +37,19 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # The files of a Secret are group-readable, which is not allowed for a key file.
+        # The files of a Secret are group-readable, which is not allowed for a key file. Only this container can read the other owners' keys.
         - name: owner
           image: docker.io/library/busybox:1.36.1-musl
-          command: [sh, -ec, "umask 077; cat /secret/owner.key > /tmp/owner.key"]
+          command: [sh, -ec, "cp -f /bin/busybox /tools/; umask 077; cat /owners/$(POD).key > /tmp/owner.key"]
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           securityContext: &confined
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: secret, mountPath: /secret}
+            - {name: tools, mountPath: /tools}
+            - {name: owners, mountPath: /owners}
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: worker
@@ -58,20 +62,26 @@ spec:
             - {name: MATRIXAI__TELEMETRY__METRICS_KEY, value: /secret/key.pem}
           ports:
             - {name: metrics, containerPort: 7690}
+          # A worker is ready once the cluster has enrolled its machine, which can then be offered for rent.
+          readinessProbe:
+            exec: {command: [/tools/busybox, grep, -q, '"enrolled":true', /data/worker/format.json]}
           # Reserve as many cores as --cpu-limit allows, because buyers pay for the benchmarked speed.
           resources:
             requests: {cpu: "2", memory: 4Gi}
             limits: {memory: 4Gi}
           securityContext: *confined
           volumeMounts:
+            - {name: tools, mountPath: /tools, readOnly: true}
             - {name: secret, mountPath: /secret}
             - {name: public, mountPath: /public}
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
       volumes:
+        - {name: tools, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
         - {name: public, configMap: {name: matrixai-ca}}
         - {name: secret, secret: {secretName: matrixai-worker}}
+        - {name: owners, secret: {secretName: matrixai-owners}}
   volumeClaimTemplates:
     - metadata:
         name: data
