@@ -47,6 +47,8 @@ pub struct EngineJob {
     /// A subdirectory of the working directory that the worker reads while the task runs. Empty if
     /// there is none.
     pub shared: String,
+    /// The host directories of the mounted volumes. Each has a parent that only the worker uses.
+    pub volumes: Vec<PathBuf>,
     /// The memory limit in bytes, or 0 for no limit.
     pub memory_bytes: u64,
     /// The CPU limit in cores.

@@ -15,11 +15,11 @@ use std::{
     os::{
         fd::AsFd as _,
         unix::{
-            fs::PermissionsExt as _,
+            fs::{PermissionsExt as _, lchown},
             net::{UnixListener, UnixStream},
         },
     },
-    path::Path,
+    path::{Path, PathBuf},
     sync::mpsc::{RecvTimeoutError, channel},
     thread,
 };
@@ -45,7 +45,7 @@ pub(crate) fn run_shim(blueprint: &Blueprint, job: &EngineJob) -> io::Result<()>
     let created = socket.post("/containers/create", &settings(blueprint, job))?;
     let container = format!("/containers/{}", created["Id"].as_str().unwrap_or_default());
     let result = copy_files_in(&socket, &container, blueprint, job)
-        .and_then(|()| run(&socket, &container, blueprint, listener));
+        .and_then(|()| run(&socket, &container, (blueprint, job), listener));
     // Ignore errors, because the engine may already be removing the container.
     socket.delete(&format!("{container}?force=true&v=true")).ok();
     result
@@ -93,28 +93,44 @@ fn copy_files_in(
     job: &EngineJob,
 ) -> io::Result<()> {
     let shared = (!job.shared.is_empty()).then(|| blueprint.made.join(&job.shared));
-    let sent = socket.send_archive(
-        "PUT",
-        &format!("{container}/archive?path=/&copyUIDGID=true"),
-        |archive| {
-            // A job's links are copied as links. Following them would read files of the host.
-            archive.follow_symlinks(false);
-            let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
-            blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
-                walk(root, &mut |path| {
-                    let is_copied = Some(path) != shared.as_deref();
-                    if is_copied {
-                        archive.append_path_with_name(
-                            path,
-                            within.join(path.strip_prefix(root).map_err(io::Error::other)?),
-                        )?;
-                    }
-                    Ok(is_copied)
-                })
+    // Podman gives the files to the container's user by itself. Docker keeps the archive's owners,
+    // and its option `copyUIDGID` fails for a user that is given as `UID:GID`.
+    let query = if job.engine.podman { "path=/&copyUIDGID=true" } else { "path=/" };
+    let sent = socket.send_archive("PUT", &format!("{container}/archive?{query}"), |archive| {
+        let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
+        blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
+            walk(root, &mut |path| {
+                let is_copied = Some(path) != shared.as_deref();
+                if is_copied {
+                    let name = within.join(path.strip_prefix(root).map_err(io::Error::other)?);
+                    append_owned(archive, path, &name, blueprint)?;
+                }
+                Ok(is_copied)
             })
-        },
-    );
+        })
+    });
     sent.map(drop)
+}
+
+/// Adds a file to an archive as one of the container's user. A link is copied as a link, because
+/// following it would read files of the host.
+fn append_owned(
+    archive: &mut tar::Builder<io::PipeWriter>,
+    path: &Path,
+    name: &Path,
+    blueprint: &Blueprint,
+) -> io::Result<()> {
+    let (found, mut header) = (fs::symlink_metadata(path)?, tar::Header::new_gnu());
+    header.set_metadata(&found);
+    header.set_uid(blueprint.user.uid.into());
+    header.set_gid(blueprint.user.gid.into());
+    if found.is_symlink() {
+        archive.append_link(&mut header, name, fs::read_link(path)?)
+    } else if found.is_file() {
+        archive.append_data(&mut header, name, fs::File::open(path)?)
+    } else {
+        archive.append_data(&mut header, name, io::empty())
+    }
 }
 
 /// Starts the container and waits until its init process or the worker closes the channel between
@@ -122,13 +138,14 @@ fn copy_files_in(
 fn run(
     socket: &Socket,
     container: &str,
-    blueprint: &Blueprint,
+    (blueprint, job): (&Blueprint, &EngineJob),
     listener: UnixListener,
 ) -> io::Result<()> {
     socket.post(&format!("{container}/start"), &Value::Null)?;
     let (worker, (done_sender, ended)) =
         (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), channel());
-    thread::spawn(move || done_sender.send(relay(&listener, &worker)));
+    let volumes = job.volumes.clone();
+    thread::spawn(move || done_sender.send(relay(&listener, &worker, &volumes)));
     let mut monitor = QuotaMonitor::new(&blueprint.quotas, &blueprint.scratch);
     for check in (1..=CHECKS_PER_SIZE_QUERY).cycle() {
         match ended.recv_timeout(POLL_INTERVAL) {
@@ -154,15 +171,32 @@ fn run(
     Ok(())
 }
 
-fn relay(listener: &UnixListener, mut worker: &UnixStream) -> io::Result<()> {
+fn relay(listener: &UnixListener, mut worker: &UnixStream, volumes: &[PathBuf]) -> io::Result<()> {
     let (inside, _) = listener.accept()?;
     fs::remove_file(CHANNEL)?;
+    // The engine chooses the host IDs of the container's user, and the connection reveals them.
+    let user = rustix::net::sockopt::socket_peercred(&inside)?;
+    volumes
+        .iter()
+        .try_for_each(|volume| give_volume(volume, user.uid.as_raw(), user.gid.as_raw()))?;
     let (mut from, mut to) = (worker.try_clone()?, inside.try_clone()?);
     thread::spawn(move || {
         io::copy(&mut from, &mut to).ok();
         to.shutdown(Shutdown::Both)
     });
     io::copy(&mut &inside, &mut worker).map(drop)
+}
+
+/// Gives a volume's files to the container's user, before any task has started. A marker beside the
+/// volume keeps later containers from walking a tree that a task can change.
+fn give_volume(volume: &Path, uid: u32, gid: u32) -> io::Result<()> {
+    let marker = volume.with_file_name(".owned");
+    if marker.exists() {
+        return Ok(());
+    }
+    walk(volume, &mut |path| lchown(path, Some(uid), Some(gid)).map(|()| true))
+        .map_err(crate::error_context("give a volume to the container's user"))?;
+    fs::write(marker, "")
 }
 
 /// Visits `path` recursively, descending only where `visit` returns `true`. Only the worker may

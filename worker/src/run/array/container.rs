@@ -83,10 +83,23 @@ impl ContainerHost {
                     if found.runtime.engine.is_some() {
                         allowed = with_engine(allowed, found.runtime.isolation_flaw);
                     }
-                    working = probe(resources.insert(Arc::new(found)), workspace, &allowed).await;
+                    resources = Some(Arc::new(found));
                 }
                 Err(error) => working = Capabilities::unable(&error, None),
             }
+        }
+        let file = resources.as_ref().map(|of| of.dir.0.join(resources::BLOCKED_NETWORKS_FILE));
+        let public_addresses =
+            public_addresses::PublicAddresses::new(file, &config.containers.closed_networks);
+        // No container, not even a probe, may start without the list of the networks that are closed to it.
+        let resources = resources.filter(|_| {
+            public_addresses
+                .publish()
+                .inspect_err(|error| tracing::error!(%error, "failed to write the closed networks"))
+                .is_ok()
+        });
+        if let Some(resources) = &resources {
+            working = probe(resources, workspace, &allowed).await;
         }
         match &working.missing {
             Some(missing) if settings.whose.is_some() => tracing::warn!("{missing}"),
@@ -105,16 +118,6 @@ impl ContainerHost {
                 && has_tun_devices(),
             ..v1::Features::default()
         };
-        let file = resources.as_ref().map(|of| of.dir.0.join(resources::BLOCKED_NETWORKS_FILE));
-        let public_addresses =
-            public_addresses::PublicAddresses::new(file, &config.containers.closed_networks);
-        // No container may start without the list of the networks that are closed to it.
-        let resources = resources.filter(|_| {
-            public_addresses
-                .publish()
-                .inspect_err(|error| tracing::error!(%error, "failed to write the closed networks"))
-                .is_ok()
-        });
         let host = Arc::new(Self {
             public_addresses: public_addresses.into(),
             programs,

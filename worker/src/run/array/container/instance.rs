@@ -72,6 +72,7 @@ impl ContainerInstance {
             engine,
             image: plan.engine_image.clone(),
             shared: plan.checkpoint.clone(),
+            volumes: plan.volume_sources(),
             memory_bytes: if plan.memory_bytes == 0 {
                 0
             } else {

@@ -138,6 +138,13 @@ complaint: format!("the volume {name} grew by more than {} MiB; request more dis
         self.volumes.push(dir);
     }
 
+    /// Returns the host directories that are mounted as volumes.
+    pub(super) fn volume_sources(&self) -> Vec<PathBuf> {
+        let is_volume =
+            |source: &&PathBuf| self.volumes.iter().any(|dir| source.parent() == Some(&dir.0));
+        self.binds.iter().map(|bind| &bind.source).filter(is_volume).cloned().collect()
+    }
+
     pub(super) fn tenant_dir(&self) -> io::Result<&Path> {
         self.tenant
             .as_ref()
