@@ -10,10 +10,11 @@ nextest_version=0.9.128
 system_packages=(
     binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
     passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
+    containernetworking-plugins libfaketime openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
-    numpy safetensors ruff==0.17.8 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.8 kubernetes-validate==1.37.0
+    numpy safetensors ruff==0.17.8 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.8
     types-PyYAML cryptography grpcio grpcio-tools types-grpcio types-protobuf
 )
 
@@ -75,13 +76,20 @@ install_nextest() {
     env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --no-default-features --root "$cache" "cargo-nextest@$nextest_version"
 }
 
-# Debian has no S3 server. Without micromamba, the tests that need a bucket are skipped.
-install_s3_server() {
-    command -v weed > /dev/null || ! command -v micromamba > /dev/null && return
-    echo "Installing SeaweedFS from conda-forge into $cache/s3"
-    micromamba create --quiet --yes --prefix "$cache/s3" --channel conda-forge seaweedfs > /dev/null
+# install_from_conda DIRECTORY "PROGRAM..." PACKAGE...: installs programs that Debian lacks. Without micromamba, their tests are skipped.
+install_from_conda() {
+    local prefix=$cache/$1 programs=$2 program
+    command -v "${programs##* }" > /dev/null || ! command -v micromamba > /dev/null && return
+    echo "Installing from conda-forge into $prefix: ${*:3}"
+    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "${@:3}" > /dev/null
     mkdir -p "$cache/bin"
-    ln -sf "$cache/s3/bin/weed" "$cache/bin/weed"
+    for program in $programs; do ln -sf "$prefix/bin/$program" "$cache/bin/$program"; done
+}
+
+install_kubernetes() {
+    install_from_conda kubernetes "etcd kubectl kubelet kube-scheduler kube-controller-manager kube-apiserver" \
+        kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd
+    install_from_conda dns coredns coredns
 }
 
 # Cargo judges the project's own packages by modification times, which say nothing about files of another clone.
@@ -108,7 +116,7 @@ prepare() {
     install_system_packages
     install_python_packages
     install_nextest
-    install_s3_server
+    install_from_conda s3 weed seaweedfs
     forget_other_checkout
 }
 

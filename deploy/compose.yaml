@@ -1,7 +1,6 @@
-# A self-bootstrapping test network on one machine: three coordinators, three workers, a gateway, Prometheus and Grafana. See docs/operate/containers.md.
+# A self-bootstrapping test network on one machine: three coordinators, three workers, a gateway, Prometheus and, in a profile, Grafana. See docs/operate/containers.md.
 #
 # tools -> certificates -> coordinators -> found -> workers -> offers. The one-off steps are implemented in setup.sh.
-name: matrixai
 
 x-matrixai: &matrixai
   image: ${MATRIXAI_IMAGE:-localhost/matrixai:latest}
@@ -30,11 +29,14 @@ x-setup: &setup
     - worker-2:/volumes/worker-2
     - worker-3:/volumes/worker-3
     - gateway:/volumes/gateway
+    - metrics-key:/volumes/metrics-key
 
 x-coordinator: &coordinator
   <<: *matrixai
   restart: unless-stopped
   depends_on: {certificates: {condition: service_completed_successfully}}
+  # A container that is reconnected to its network may get another address, so no server binds a particular one.
+  command: [coordinator, --grpc, "0.0.0.0:7600", --web, "0.0.0.0:7680"]
 
 x-coordinator-settings: &coordinator-settings
   MATRIXAI__DATA: /data/coordinator
@@ -56,28 +58,30 @@ x-worker: &worker
 
 services:
   tools:
-    image: docker.io/library/busybox:1.36.1-musl
+    image: ${MATRIXAI_BUSYBOX_IMAGE:-docker.io/library/busybox:1.36.1-musl}
     command: [sh, -ec, "cp -f /bin/busybox /tools/; /tools/busybox --install -s /tools; chown 65532:65532 /volumes/*"]
     volumes: *everything
   certificates:
     <<: *setup
+    # All other services depend on this one, so the image is built once, before any of them starts.
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      args: {BUILD_IMAGE: "${MATRIXAI_BUILD_IMAGE:-docker.io/library/rust:1.95-bookworm}"}
     command: [certificates]
     depends_on: {tools: {condition: service_completed_successfully}}
 
   coordinator-1:
     <<: *coordinator
-    command: [coordinator, --grpc, "coordinator-1:7600", --web, "coordinator-1:7680"]
     environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-1}
     volumes: ["coordinator-1:/data", "public:/public:ro"]
     ports: ["127.0.0.1:7680:7680"]
   coordinator-2:
     <<: *coordinator
-    command: [coordinator, --grpc, "coordinator-2:7600", --web, "coordinator-2:7680"]
     environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-2}
     volumes: ["coordinator-2:/data", "public:/public:ro"]
   coordinator-3:
     <<: *coordinator
-    command: [coordinator, --grpc, "coordinator-3:7600", --web, "coordinator-3:7680"]
     environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-3}
     volumes: ["coordinator-3:/data", "public:/public:ro"]
   found:
@@ -90,15 +94,15 @@ services:
 
   worker-1:
     <<: *worker
-    command: [worker, --cpu-limit, "0.2", --metrics, "worker-1:7690"]
+    command: [worker, --cpu-limit, "0.2", --metrics, "0.0.0.0:7690"]
     volumes: ["worker-1:/data", "public:/public:ro"]
   worker-2:
     <<: *worker
-    command: [worker, --cpu-limit, "0.3", --metrics, "worker-2:7690"]
+    command: [worker, --cpu-limit, "0.3", --metrics, "0.0.0.0:7690"]
     volumes: ["worker-2:/data", "public:/public:ro"]
   worker-3:
     <<: *worker
-    command: [worker, --cpu-limit, "0.4", --metrics, "worker-3:7690"]
+    command: [worker, --cpu-limit, "0.4", --metrics, "0.0.0.0:7690"]
     volumes: ["worker-3:/data", "public:/public:ro"]
   offers:
     <<: *setup
@@ -115,7 +119,7 @@ services:
     # A stop waits for running requests and for the last checks.
     stop_grace_period: 3m
     depends_on: {offers: {condition: service_completed_successfully}}
-    command: [gateway, --listen, "gateway:7650", --tls-cert, /data/tls/cert.pem, --tls-key, /data/tls/key.pem]
+    command: [gateway, --listen, "0.0.0.0:7650", --tls-cert, /data/tls/cert.pem, --tls-key, /data/tls/key.pem]
     environment: {<<: *cluster, MATRIXAI_GATEWAY_DATA: /data/gateway, TMPDIR: /tmp}
     volumes: ["gateway:/data", "public:/public:ro"]
     ports: ["127.0.0.1:7650:7650"]
@@ -128,13 +132,14 @@ services:
     volumes: ["operator:/data", "public:/public:ro", "./examples:/examples:ro"]
 
   prometheus:
-    image: docker.io/prom/prometheus:v2.53.4
+    image: ${MATRIXAI_PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v2.53.4}
     restart: unless-stopped
     depends_on: {certificates: {condition: service_completed_successfully}}
-    volumes: ["./prometheus:/etc/prometheus:ro", "public:/public:ro", "prometheus:/prometheus"]
+    volumes: ["./prometheus:/etc/prometheus:ro", "public:/public:ro", "metrics-key:/metrics-key:ro", "prometheus:/prometheus"]
     ports: ["127.0.0.1:9090:9090"]
   grafana:
-    image: docker.io/grafana/grafana:11.6.0
+    image: ${MATRIXAI_GRAFANA_IMAGE:-docker.io/grafana/grafana:11.6.0}
+    profiles: [grafana]
     restart: unless-stopped
     # Every user of this machine gets read-only access, so there is no default password to change.
     environment:
@@ -160,4 +165,6 @@ volumes:
   worker-2: {}
   worker-3: {}
   gateway: {}
+  # The API key with which Prometheus reads the gateway's metrics.
+  metrics-key: {}
   prometheus: {}

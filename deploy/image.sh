@@ -14,12 +14,7 @@ export LC_ALL=C SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$home" log -1 -
 user=65532
 
 root=$work/root
-install -D -m 755 "$program" "$root/usr/bin/matrixai"
-needs=$(ldd "$program")
-if grep 'not found' <<< "$needs" >&2; then exit 1; fi
-# Copy the libraries to the paths where the loader searches for them, replacing symbolic links with files.
-grep -o '/[^ ]*' <<< "$needs" | while read -r library; do install -D -m 755 "$library" "$root$library"; done
-install -d -m 1777 "$root/tmp"
+"$home/rootfs.sh" "$program" "$root"
 mkdir -p "$work/own/data"
 
 pack() { tar --sort=name --numeric-owner --owner="$1" --group="$1" --mtime="@$SOURCE_DATE_EPOCH" "${@:2}"; }

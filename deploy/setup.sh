@@ -44,6 +44,15 @@ certificates() {
     for each in /volumes/coordinator-*; do certify /volumes/operator/certs "$each" "${each##*/}"; done
     for each in /volumes/worker-*; do issue /volumes/operator/certs "$each" $NO_NODE "${each##*/}"; done
     issue /volumes/operator/certs /volumes/gateway $NO_NODE gateway localhost 127.0.0.1
+    metrics_key
+}
+
+# Prometheus runs as another user, so the file is readable by all. Its volume is mounted only there.
+metrics_key() {
+    [ ! -s /volumes/metrics-key/gateway.key ] || return 0
+    set -- --data /volumes/gateway/gateway prometheus
+    key=$(matrixai gateway key add "$@" --admin --tokens-per-day 1 || matrixai gateway key rotate "$@")
+    (umask 022; echo "$key" > /volumes/metrics-key/gateway.key)
 }
 
 found_once() {

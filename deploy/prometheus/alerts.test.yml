@@ -10,7 +10,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "Coordinators attested different states or logs within the last hour. Run `matrixai cluster status` and `matrixai audit`."}
+            exp_annotations: {summary: "Coordinators attested different states or logs within the last hour. Run `matrixai cluster status` and `matrixai audit`.", runbook: "docs/operate/runbook.md#the-ledger-is-inconsistent"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_money_conserved{job="matrixai-coordinator",instance="a"}', values: 1x20 0x60}
@@ -20,7 +20,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "The total of balances and holds differs from the amount minted minus the amount burned. Run `matrixai audit`."}
+            exp_annotations: {summary: "The total of balances and holds differs from the amount minted minus the amount burned. Run `matrixai audit`.", runbook: "docs/operate/runbook.md#the-ledger-is-inconsistent"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_closed_epochs{job="matrixai-coordinator",instance="a"}', values: 1+8x80}
@@ -31,7 +31,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Epochs are closing, but no majority of the coordinators attests them."}
+            exp_annotations: {summary: "Epochs are closing, but no majority of the coordinators attests them.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_jobs_closed_total{job="matrixai-coordinator",instance="a",state="rejected"}', values: 0x20 1x60}
@@ -41,7 +41,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "A replayed segment of a training job did not match its proof."}
+            exp_annotations: {summary: "A replayed segment of a training job did not match its proof.", runbook: "docs/operate/runbook.md#blocks-are-missed-or-a-proof-is-rejected"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_role{job="matrixai-coordinator",instance="a",role="leader"}', values: 1x20 stale}
@@ -52,7 +52,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "The cluster has no leader, so no command can be committed."}
+            exp_annotations: {summary: "The cluster has no leader, so no command can be committed.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_applied_index{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1200x60}
@@ -62,7 +62,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "No log entries are being applied, not even beacon rounds."}
+            exp_annotations: {summary: "No log entries are being applied, not even beacon rounds.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'up{job="matrixai-coordinator",instance="a"}', values: 1x5 0 1x13 0x60}
@@ -72,7 +72,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a is not responding."}
+            exp_annotations: {summary: "a is not responding.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_peer_silence_seconds{job="matrixai-coordinator",instance="a",peer="2"}', values: 1x20 60+60x60}
@@ -82,7 +82,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, peer: "2"}
-            exp_annotations: {summary: "Node 2 is unreachable from another coordinator."}
+            exp_annotations: {summary: "Node 2 is unreachable from another coordinator.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_peer_lag_entries{job="matrixai-coordinator",instance="a",peer="2"}', values: 50000x5 3x14 50000x60}
@@ -92,7 +92,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, peer: "2"}
-            exp_annotations: {summary: "Node 2 is lagging behind the log and not catching up."}
+            exp_annotations: {summary: "Node 2 is lagging behind the log and not catching up.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_leader_changes_total{job="matrixai-coordinator",instance="a"}', values: 0x10 3x9 4+1x60}
@@ -102,7 +102,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "There were more than four leader elections in 15 minutes. Check the disks and the network."}
+            exp_annotations: {summary: "There were more than four leader elections in 15 minutes. Check the disks and the network.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_disk_full{job="matrixai-coordinator",instance="a"}', values: 0x80}
@@ -113,7 +113,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: "a is blocked by a full disk."}
+            exp_annotations: {summary: "a is blocked by a full disk.", runbook: "docs/operate/runbook.md#the-disk-is-full"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_log_write_seconds_bucket{job="matrixai-coordinator",instance="a",le="0.25"}', values: 0+60x20 1200x60}
@@ -125,7 +125,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "Synced writes of a take more than 250 ms."}
+            exp_annotations: {summary: "Synced writes of a take more than 250 ms.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_rpcs_total{job="matrixai-coordinator",instance="a",code="FailedPrecondition"}', values: 0+60x80}
@@ -136,7 +136,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "More than 5% of RPCs fail with server-side errors."}
+            exp_annotations: {summary: "More than 5% of RPCs fail with server-side errors.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_artifacts_bytes{job="matrixai-coordinator",instance="a"}', values: 80x20 95x60}
@@ -147,7 +147,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a has used 90% of artifacts.bytes_max."}
+            exp_annotations: {summary: "a has used 90% of artifacts.bytes_max.", runbook: "docs/operate/runbook.md#the-artifact-store-is-nearly-full"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_ledger_time_seconds{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1230+30x60}
@@ -157,7 +157,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Ledger time differs from the system clock by more than three minutes."}
+            exp_annotations: {summary: "Ledger time differs from the system clock by more than three minutes.", runbook: "docs/operate/runbook.md#ledger-time-differs-from-the-clock"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_disk_free_bytes{job="matrixai-coordinator",instance="a"}', values: 20x20 5x60}
@@ -168,7 +168,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a has less than 10% of its disk space free."}
+            exp_annotations: {summary: "a has less than 10% of its disk space free.", runbook: "docs/operate/runbook.md#the-disk-is-full"}
   - interval: 1m
     input_series:
       - {series: 'process_open_fds{job="matrixai-coordinator",instance="a"}', values: 50x20 90x60}
@@ -179,7 +179,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a has used 80% of its file descriptor limit."}
+            exp_annotations: {summary: "a has used 80% of its file descriptor limit.", runbook: "docs/operate/runbook.md#the-disk-is-full"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_jobs{job="matrixai-coordinator",instance="a",state="waiting"}', values: 2x80}
@@ -190,7 +190,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Jobs are waiting, but no machine is available."}
+            exp_annotations: {summary: "Jobs are waiting, but no machine is available.", runbook: "docs/operate/runbook.md#machines-are-unavailable"}
   - interval: 1m
     input_series:
       - {series: 'up{job="matrixai-worker",instance="a"}', values: 1x20 0x60}
@@ -200,7 +200,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "a is not responding."}
+            exp_annotations: {summary: "a is not responding.", runbook: "docs/operate/runbook.md#machines-are-unavailable"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_worker_connected{job="matrixai-worker",instance="a"}', values: 0x80}
@@ -211,7 +211,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "a is not paused, but cannot reach any coordinator."}
+            exp_annotations: {summary: "a is not paused, but cannot reach any coordinator.", runbook: "docs/operate/runbook.md#machines-are-unavailable"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_worker_temperature_celsius{job="matrixai-worker",instance="a"}', values: 70x20 95x60}
@@ -221,7 +221,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "The CPU of a is above 90 °C. Set rest.pause_above_celsius to pause it automatically."}
+            exp_annotations: {summary: "The CPU of a is above 90 °C. Set rest.pause_above_celsius to pause it automatically.", runbook: "docs/operate/runbook.md#machines-are-unavailable"}
   - interval: 1m
     input_series:
       - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="disputed"}', values: 0x20 1x60}
@@ -233,6 +233,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: "A block writer disagrees with the coordinators. Run `matrixai block show N --out FILE` and `matrixai audit block FILE` to find out who is right."
+              runbook: "docs/operate/runbook.md#the-ledger-is-inconsistent"
   - interval: 10m
     input_series:
       - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="written"}', values: 0+1x6 6x12}
@@ -245,3 +246,105 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: "Most blocks are not being written, so their writers earn no rewards. `matrixai block list` shows the stage at which they fail."
+              runbook: "docs/operate/runbook.md#blocks-are-missed-or-a-proof-is-rejected"
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_equivocations{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAICoordinatorLied, eval_time: 19m}
+      - alertname: MatrixAICoordinatorLied
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "A coordinator has signed two different entries for one position of the log. Save the proof with `matrixai cluster evidence`.", runbook: "docs/operate/runbook.md#a-coordinator-has-lied"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_disputes{job="matrixai-coordinator",instance="a",stage="judging"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIDisputeNotDecided, eval_time: 19m}
+      - alertname: MatrixAIDisputeNotDecided
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "Disputes have been waiting for the findings of the coordinators for 20 minutes.", runbook: "docs/operate/runbook.md#a-dispute-is-not-decided"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_dispute_verdicts{job="matrixai-coordinator",instance="a",verdict="undecided"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIDisputeLeftToVote, eval_time: 19m}
+      - alertname: MatrixAIDisputeLeftToVote
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The coordinators could not decide a dispute, so a vote of machines has.", runbook: "docs/operate/runbook.md#a-dispute-is-not-decided"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_certificate_expiry_seconds{job="matrixai-coordinator",instance="a",certificate="own"}', values: 1211400x80}
+    alert_rule_test:
+      - {alertname: MatrixAICertificateExpiring, eval_time: 19m}
+      - alertname: MatrixAICertificateExpiring
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a, certificate: own}
+            exp_annotations: {summary: "The TLS certificate (own) of a expires within 14 days.", runbook: "docs/operate/runbook.md#renewing-certificates"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_volume_saves_lost{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIVolumeSaveLost, eval_time: 19m}
+      - alertname: MatrixAIVolumeSaveLost
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "A job has left its machine without the final save of a volume.", runbook: "docs/operate/runbook.md#machines-are-unavailable"}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="matrixai-gateway",instance="a"}', values: 1x20 0x60}
+    alert_rule_test:
+      - {alertname: MatrixAIGatewayDown, eval_time: 19m}
+      - alertname: MatrixAIGatewayDown
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: matrixai-gateway, instance: a}
+            exp_annotations: {summary: "a is not responding.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_gateway_model_available{job="matrixai-gateway",instance="a",model="m"}', values: 1x20 0x60}
+    alert_rule_test:
+      - {alertname: MatrixAIGatewayModelUnavailable, eval_time: 19m}
+      - alertname: MatrixAIGatewayModelUnavailable
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-gateway, instance: a, model: m}
+            exp_annotations: {summary: "a cannot serve the model m.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_gateway_committed_today_mai{job="matrixai-gateway",instance="a",model="m"}', values: 1x20 95x60}
+      - {series: 'matrixai_gateway_daily_budget_mai{job="matrixai-gateway",instance="a",model="m"}', values: 100x80}
+    alert_rule_test:
+      - {alertname: MatrixAIGatewayBudgetLow, eval_time: 19m}
+      - alertname: MatrixAIGatewayBudgetLow
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-gateway, instance: a, model: m}
+            exp_annotations: {summary: "The model m has spent or reserved 90% of its daily budget.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_gateway_checks{job="matrixai-gateway",instance="a",model="m",result="contradicted"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIGatewayAnswerContradicted, eval_time: 19m}
+      - alertname: MatrixAIGatewayAnswerContradicted
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-gateway, instance: a, model: m, result: contradicted}
+            exp_annotations: {summary: "A check has contradicted an answer of the model m.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_gateway_storage_failures_total{job="matrixai-gateway",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIGatewayStorageFails, eval_time: 19m}
+      - alertname: MatrixAIGatewayStorageFails
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-gateway, instance: a}
+            exp_annotations: {summary: "a has failed to read or write its data directory.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}

@@ -1,4 +1,5 @@
 # Alerts for one MatrixAI cluster. Every coordinator exports the metrics of the replicated state, so the rules aggregate with max and min.
+# The annotation `runbook` is a path in the repository.
 groups:
   - name: matrixai-ledger
     rules:
@@ -7,33 +8,58 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Coordinators attested different states or logs within the last hour. Run `matrixai cluster status` and `matrixai audit`."
+          runbook: docs/operate/runbook.md#the-ledger-is-inconsistent
       - alert: MatrixAIBlockDisputed
         expr: sum(increase(matrixai_blocks_total{outcome="disputed"}[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "A block writer disagrees with the coordinators. Run `matrixai block show N --out FILE` and `matrixai audit block FILE` to find out who is right."
+          runbook: docs/operate/runbook.md#the-ledger-is-inconsistent
       - alert: MatrixAIBlocksMissed
         expr: sum(increase(matrixai_blocks_total{outcome="missed"}[1h])) > sum(increase(matrixai_blocks_total{outcome="written"}[1h]))
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "Most blocks are not being written, so their writers earn no rewards. `matrixai block list` shows the stage at which they fail."
+          runbook: docs/operate/runbook.md#blocks-are-missed-or-a-proof-is-rejected
       - alert: MatrixAIMoneyNotConserved
         expr: min(matrixai_money_conserved) == 0
         labels: {severity: critical}
         annotations:
           summary: "The total of balances and holds differs from the amount minted minus the amount burned. Run `matrixai audit`."
+          runbook: docs/operate/runbook.md#the-ledger-is-inconsistent
       - alert: MatrixAIRootsNotAttested
         expr: max(matrixai_closed_epochs) - max(matrixai_attested_epoch) > 8
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Epochs are closing, but no majority of the coordinators attests them."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAIProofRejected
         expr: sum(increase(matrixai_jobs_closed_total{state="rejected"}[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "A replayed segment of a training job did not match its proof."
+          runbook: docs/operate/runbook.md#blocks-are-missed-or-a-proof-is-rejected
+      - alert: MatrixAICoordinatorLied
+        expr: max(matrixai_equivocations) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A coordinator has signed two different entries for one position of the log. Save the proof with `matrixai cluster evidence`."
+          runbook: docs/operate/runbook.md#a-coordinator-has-lied
+      - alert: MatrixAIDisputeNotDecided
+        expr: max(matrixai_disputes{stage="judging"}) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "Disputes have been waiting for the findings of the coordinators for 20 minutes."
+          runbook: docs/operate/runbook.md#a-dispute-is-not-decided
+      - alert: MatrixAIDisputeLeftToVote
+        expr: max(delta(matrixai_dispute_verdicts{verdict="undecided"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The coordinators could not decide a dispute, so a vote of machines has."
+          runbook: docs/operate/runbook.md#a-dispute-is-not-decided
   - name: matrixai-coordinators
     rules:
       - alert: MatrixAINoLeader
@@ -42,64 +68,81 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster has no leader, so no command can be committed."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAILogStands
         expr: max(changes(matrixai_applied_index[2m])) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "No log entries are being applied, not even beacon rounds."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAICoordinatorDown
         expr: up{job="matrixai-coordinator"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not responding."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAIPeerSilent
         expr: max by (peer) (matrixai_peer_silence_seconds) > 30
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} is unreachable from another coordinator."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAIPeerLags
         expr: max by (peer) (matrixai_peer_lag_entries) > 10000
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} is lagging behind the log and not catching up."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAILeaderUnsteady
         expr: max(increase(matrixai_leader_changes_total[15m])) > 4
         labels: {severity: warning}
         annotations:
           summary: "There were more than four leader elections in 15 minutes. Check the disks and the network."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAIDiskFull
         expr: max by (instance) (matrixai_disk_full or matrixai_folder_full) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is blocked by a full disk."
+          runbook: docs/operate/runbook.md#the-disk-is-full
       - alert: MatrixAILogSlow
         expr: histogram_quantile(0.99, rate(matrixai_log_write_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Synced writes of {{ $labels.instance }} take more than 250 ms."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAICallsFail
         expr: sum(rate(matrixai_rpcs_total{code=~"Internal|Unavailable|ResourceExhausted"}[5m])) / sum(rate(matrixai_rpcs_total[5m])) > 0.05
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of RPCs fail with server-side errors."
+          runbook: docs/operate/runbook.md#a-coordinator-is-down-or-slow
       - alert: MatrixAIArtifactsNearlyFull
         expr: matrixai_artifacts_bytes / matrixai_artifacts_bytes_max > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used 90% of artifacts.bytes_max."
+          runbook: docs/operate/runbook.md#the-artifact-store-is-nearly-full
       - alert: MatrixAILedgerTimeOff
         expr: abs(max(matrixai_ledger_time_seconds) - time()) > 180
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Ledger time differs from the system clock by more than three minutes."
+          runbook: docs/operate/runbook.md#ledger-time-differs-from-the-clock
+      - alert: MatrixAICertificateExpiring
+        expr: matrixai_certificate_expiry_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires within 14 days."
+          runbook: docs/operate/runbook.md#renewing-certificates
   - name: matrixai-processes
     rules:
       - alert: MatrixAIDiskLow
@@ -108,12 +151,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has less than 10% of its disk space free."
+          runbook: docs/operate/runbook.md#the-disk-is-full
       - alert: MatrixAIFilesLow
         expr: process_open_fds{job=~"matrixai-.+"} / process_max_fds > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used 80% of its file descriptor limit."
+          runbook: docs/operate/runbook.md#the-disk-is-full
   - name: matrixai-machines
     rules:
       - alert: MatrixAIJobsWithoutMachines
@@ -122,21 +167,66 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Jobs are waiting, but no machine is available."
+          runbook: docs/operate/runbook.md#machines-are-unavailable
       - alert: MatrixAIWorkerDown
         expr: up{job="matrixai-worker"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not responding."
+          runbook: docs/operate/runbook.md#machines-are-unavailable
       - alert: MatrixAIWorkerDisconnected
         expr: matrixai_worker_connected == 0 unless ignoring (standing) matrixai_worker_standing{standing="paused"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not paused, but cannot reach any coordinator."
+          runbook: docs/operate/runbook.md#machines-are-unavailable
       - alert: MatrixAIWorkerHot
         expr: matrixai_worker_temperature_celsius > 90
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The CPU of {{ $labels.instance }} is above 90 °C. Set rest.pause_above_celsius to pause it automatically."
+          runbook: docs/operate/runbook.md#machines-are-unavailable
+      - alert: MatrixAIVolumeSaveLost
+        expr: max(delta(matrixai_volume_saves_lost[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A job has left its machine without the final save of a volume."
+          runbook: docs/operate/runbook.md#machines-are-unavailable
+  - name: matrixai-gateways
+    rules:
+      - alert: MatrixAIGatewayDown
+        expr: up{job="matrixai-gateway"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is not responding."
+          runbook: docs/operate/runbook.md#a-gateway-reports-a-problem
+      - alert: MatrixAIGatewayModelUnavailable
+        expr: matrixai_gateway_model_available == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve the model {{ $labels.model }}."
+          runbook: docs/operate/runbook.md#a-gateway-reports-a-problem
+      - alert: MatrixAIGatewayBudgetLow
+        expr: matrixai_gateway_committed_today_mai / matrixai_gateway_daily_budget_mai > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The model {{ $labels.model }} has spent or reserved 90% of its daily budget."
+          runbook: docs/operate/runbook.md#a-gateway-reports-a-problem
+      - alert: MatrixAIGatewayAnswerContradicted
+        expr: delta(matrixai_gateway_checks{result="contradicted"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A check has contradicted an answer of the model {{ $labels.model }}."
+          runbook: docs/operate/runbook.md#a-gateway-reports-a-problem
+      - alert: MatrixAIGatewayStorageFails
+        expr: increase(matrixai_gateway_storage_failures_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has failed to read or write its data directory."
+          runbook: docs/operate/runbook.md#a-gateway-reports-a-problem

@@ -16,3 +16,9 @@ scrape_configs:
     tls_config: {ca_file: /public/ca.pem}
     static_configs:
       - targets: ["worker-1:7690", "worker-2:7690", "worker-3:7690"]
+  - job_name: matrixai-gateway
+    scheme: https
+    tls_config: {ca_file: /public/ca.pem}
+    authorization: {credentials_file: /metrics-key/gateway.key}
+    static_configs:
+      - targets: ["gateway:7650"]
