@@ -20,7 +20,9 @@ mod registry;
 mod retry;
 mod stream;
 pub mod symlinks;
+#[cfg(target_os = "linux")]
 mod tree;
+#[cfg(target_os = "linux")]
 mod unpack;
 
 pub use digest::Digest;
@@ -33,6 +35,7 @@ pub use name::Repository;
 pub use network::{Network, blocked_networks};
 pub use puller::Puller;
 pub use retry::{RetrySleep, is_transient};
+#[cfg(target_os = "linux")]
 pub use unpack::{UnpackOptions, unpack};
 
 /// Returns a proptest configuration with a fixed seed, so that every run tests the same cases.

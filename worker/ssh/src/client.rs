@@ -2,9 +2,7 @@
 
 use crate::{
     host_key::HostKey,
-    process::SessionProgram,
-    session::{JOB_COMMAND, SFTP, STANDARD_ERROR},
-    terminal::WindowSize,
+    request::{JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
 };
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use russh::{

@@ -6,22 +6,36 @@
 //! isolates nothing: it must be started with the rights that its client is meant to have.
 //! `tests/openssh` compares its behaviour with that of OpenSSH's `sshd`.
 
+#[cfg(target_os = "linux")]
 mod accounts;
 mod client;
+#[cfg(target_os = "linux")]
 mod error_text;
+#[cfg(target_os = "linux")]
 mod forwarding;
+#[cfg(target_os = "linux")]
 mod home;
 mod host_key;
+#[cfg(target_os = "linux")]
 mod process;
+mod request;
+#[cfg(target_os = "linux")]
 mod server;
+#[cfg(target_os = "linux")]
 mod session;
+#[cfg(target_os = "linux")]
 mod sftp;
+#[cfg(target_os = "linux")]
 mod terminal;
 
 pub use client::{SshClient, TerminalRequest};
+#[cfg(target_os = "linux")]
 pub use home::make_working_directory_home;
 pub use host_key::HostKey;
-pub use process::{JobCommand, ProcessSettings, SessionProgram};
+#[cfg(target_os = "linux")]
+pub use process::{JobCommand, ProcessSettings};
+pub use request::{SessionProgram, WindowSize};
+#[cfg(target_os = "linux")]
 pub use server::serve;
+#[cfg(target_os = "linux")]
 pub use sftp::serve_sftp;
-pub use terminal::WindowSize;

@@ -1,5 +1,6 @@
 //! Starts the program of an SSH session, with pipes or on a terminal.
 
+use crate::request::SessionProgram;
 use crate::{
     accounts::Accounts,
     terminal::{PseudoTerminal, TerminalSettings},
@@ -70,19 +71,6 @@ impl std::fmt::Debug for ProcessSettings {
         // The environment may hold secrets.
         f.debug_struct("ProcessSettings").finish_non_exhaustive()
     }
-}
-
-/// The program that a client has asked for.
-#[derive(Debug)]
-pub enum SessionProgram {
-    /// An interactive shell.
-    Shell,
-    /// A command line for the user's shell.
-    Command(Vec<u8>),
-    /// The SFTP server.
-    Sftp,
-    /// The [`JobCommand`].
-    Job,
 }
 
 /// A running program and its standard streams.

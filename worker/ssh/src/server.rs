@@ -4,7 +4,8 @@ use crate::{
     forwarding::{ListenAddress, RemoteForwardings, connect, forward},
     host_key::HostKey,
     process::ProcessSettings,
-    session::{self, JOB_COMMAND, SFTP},
+    request::{JOB_COMMAND, SFTP},
+    session,
 };
 use russh::{
     Channel, ChannelId, Error, Pty,

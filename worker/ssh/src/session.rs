@@ -1,8 +1,9 @@
 //! Serves one session channel: a shell, a command or SFTP (RFC 4254, section 6).
 
 use crate::{
-    process::{ProcessSettings, SessionProcess, SessionProgram},
-    terminal::{PseudoTerminal, TerminalSettings, WindowSize},
+    process::{ProcessSettings, SessionProcess},
+    request::{JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
+    terminal::{PseudoTerminal, TerminalSettings},
 };
 use russh::{
     Channel, ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Sig,
@@ -19,11 +20,6 @@ use tokio::{
     time::timeout,
 };
 
-/// The names of the subsystems: SFTP, and the job's own command.
-pub(crate) const SFTP: &str = "sftp";
-pub(crate) const JOB_COMMAND: &str = "job-command@matrixai";
-/// The type of extended data that carries the standard error.
-pub(crate) const STANDARD_ERROR: u32 = 1;
 /// The size of one read from a program, which is that of a pipe's buffer.
 pub(crate) const READ_BYTES: usize = 64 << 10;
 /// The maximum number of environment variables that a client may set.

@@ -1,5 +1,6 @@
 //! Pseudo-terminals for the programs of an SSH session (pty(7)).
 
+use crate::request::WindowSize;
 use russh::Pty;
 use rustix::{
     fs::{OFlags, fcntl_setfl},
@@ -11,15 +12,6 @@ use rustix::{
 };
 use std::{io, os::fd::OwnedFd};
 use tokio::{net::unix::pipe, process::Command};
-
-/// The size of a terminal's window in characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WindowSize {
-    /// The width.
-    pub columns: u32,
-    /// The height.
-    pub rows: u32,
-}
 
 /// The terminal that a client has asked for.
 #[derive(Debug)]

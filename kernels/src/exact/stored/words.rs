@@ -112,6 +112,7 @@ pub(super) struct SignTerms<W> {
     /// The bits of each activation that are inverted before it is multiplied.
     pub(super) masks: [W; 8],
     /// The amount by which the inversion lowers each row's sum.
+    #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only x86 needs it"))]
     pub(super) correction: W,
 }
 

@@ -1,0 +1,29 @@
+//! What a client asks of a session.
+
+/// The names of the subsystems: SFTP, and the job's own command.
+pub(crate) const SFTP: &str = "sftp";
+pub(crate) const JOB_COMMAND: &str = "job-command@matrixai";
+/// The type of extended data that carries the standard error.
+pub(crate) const STANDARD_ERROR: u32 = 1;
+
+/// The program that a client has asked for.
+#[derive(Debug)]
+pub enum SessionProgram {
+    /// An interactive shell.
+    Shell,
+    /// A command line for the user's shell.
+    Command(Vec<u8>),
+    /// The SFTP server.
+    Sftp,
+    /// The job's own command.
+    Job,
+}
+
+/// The size of a terminal's window in characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WindowSize {
+    /// The width.
+    pub columns: u32,
+    /// The height.
+    pub rows: u32,
+}
