@@ -18,11 +18,7 @@ use matrixai_transport::settings::ConfigError;
 use matrixai_worker::{Config as WorkerConfig, StoredIdentity};
 use serde_json::json;
 use std::{
-    io,
-    os::unix::process::CommandExt as _,
-    path::PathBuf,
-    process::Command,
-    time::Duration,
+    io, os::unix::process::CommandExt as _, path::PathBuf, process::Command, time::Duration,
 };
 
 /// The interval between attempts to start the server while the disk is full.

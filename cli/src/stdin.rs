@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use std::{
         fs::File,
-        io::{Read as _, Seek as _, Write as _},
+        io::{Seek as _, Write as _},
         net::Shutdown,
         os::unix::net::UnixStream,
     };

@@ -156,5 +156,7 @@ def test_the_alerts_about_coordinators_fire(network: Network) -> None:
             network.cli(f"cluster transfer-leader {turn % 2 + 1}")
     with fires("CoordinatorDown", "PeerSilent"):
         network.signal("stop", COORDINATORS[0])
-    with fires("NoLeader", "LogStands", "LedgerTimeOff", "CallsFail", "WorkerDisconnected"):
+    with fires("NoLeader", "LogStands", "LedgerTimeOff", "WorkerDisconnected"):
         network.signal("stop", COORDINATORS[1])
+    with fires("CallsFail"):
+        network.compose("run", "--detach", "cli", "faucet", "1", "--cluster", f"{COORDINATORS[2]}:7600")

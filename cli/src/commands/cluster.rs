@@ -328,13 +328,6 @@ pub(super) fn event_text(event: &v1::Event) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use clap::Parser as _;
-
-    #[derive(Debug, clap::Parser)]
-    struct InitOnly {
-        #[command(flatten)]
-        init: InitArgs,
-    }
 
     #[test]
     fn the_health_of_a_cluster_is_how_many_more_may_fail() {
@@ -362,16 +355,5 @@ mod tests {
         );
         assert_eq!(of(&[0]), "1 of 1 coordinator answers; another failure would stop the cluster");
         assert_eq!(of(&[0, 1, 1, 1, 1]), "5 of 5 coordinators answer; 2 more may fail");
-    }
-
-    #[test]
-    fn a_network_whose_money_is_worth_something_has_no_faucet() {
-        let node = format!("{}@a:1@a:2", "ab".repeat(32));
-        let key = "cd".repeat(32);
-        let wanted: [&str; 7] = ["init", "--node", &node, "--admin", &key, "--network", "n"];
-        let of =
-            |more: &[&str]| genesis(&InitOnly::parse_from(wanted.iter().chain(more)).init).unwrap();
-        assert_eq!((of(&[]).faucet_daily.as_str(), of(&[]).faucet_total.as_str()), ("0", "0"));
-        assert!(of(&["--test"]).faucet_total.parse::<u128>().unwrap() > 0);
     }
 }

@@ -132,3 +132,27 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
         stake: matrixai_client::money::parse_mai(&args.stake)?.to_string(),
     })
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use clap::Parser as _;
+
+    #[derive(Debug, clap::Parser)]
+    struct InitOnly {
+        #[command(flatten)]
+        init: InitArgs,
+    }
+
+    #[test]
+    fn a_network_whose_money_is_worth_something_has_no_faucet() {
+        let node = format!("{}@a:1@a:2", "ab".repeat(32));
+        let key = "cd".repeat(32);
+        let wanted: [&str; 7] = ["init", "--node", &node, "--admin", &key, "--network", "n"];
+        let of =
+            |more: &[&str]| genesis(&InitOnly::parse_from(wanted.iter().chain(more)).init).unwrap();
+        assert_eq!((of(&[]).faucet_daily.as_str(), of(&[]).faucet_total.as_str()), ("0", "0"));
+        assert!(of(&["--test"]).faucet_total.parse::<u128>().unwrap() > 0);
+    }
+}

@@ -38,8 +38,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         terms.trust = begun_with.clone();
     }
     if batch.trust().is_some() && args.market.encryption.trust == ["none"] {
-        return Err(Error::usage("this batch is encrypted, and cannot continue with `--trust none`")
-            .with_hint(": leave the option out, or choose another directory with --out"));
+        return Err(Error::usage(
+            "this batch is encrypted, and cannot continue with `--trust none`",
+        )
+        .with_hint(": leave the option out, or choose another directory with --out"));
     }
     if source.is_none() && !args.here && !only_collects(args) && !batch.missing().is_empty() {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);

@@ -143,6 +143,12 @@ fn six_machines_share_an_input_although_one_is_killed_and_one_sends_wrong_parts(
     me.stdout_of("job run --tasks 6 --per-machine 1 --input input -- sh -c", &script);
     cluster.until("a quarter has been sent", |_| sent.load(Ordering::Relaxed) > bytes / 4);
     cluster.workers[(liar + 1) % 6].kill();
+    // Each quarter has a deadline of its own, so that a large input is not taken for a hung transfer.
+    for quarters in 2..=3 {
+        cluster.until("another quarter has been sent", |_| {
+            sent.load(Ordering::Relaxed) > quarters * bytes / 4
+        });
+    }
     cluster.until("the four honest machines have the input", |_| {
         fs::read_dir(&done).unwrap().count() >= 4
     });

@@ -35,7 +35,9 @@ pub(crate) use market::{
 };
 pub(crate) use pools::{pool, pool_list};
 pub(crate) use power::{leaders, power};
-pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown, unknown_array};
+pub(crate) use requests::{
+    LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown, unknown_array,
+};
 pub(crate) use verification::inference_record;
 
 use crate::history::MovementRecord;

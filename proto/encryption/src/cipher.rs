@@ -3,7 +3,7 @@
 //! The nonce is always zero. Equal plaintexts in the same role therefore have equal ciphertexts, which lets
 //! the coordinators compare reruns and store unchanged chunks once. They learn nothing else but the length.
 
-use crate::HashMask;
+use crate::{HashMask, Tampered};
 use aes_gcm_siv::{AeadInOut, Aes256GcmSiv, KeyInit, Nonce};
 use matrixai_proto::envelope::Signer;
 use matrixai_proto::envelope::{SignatureError, random};
@@ -11,11 +11,6 @@ use matrixai_protocol::array::Vault;
 use matrixai_protocol::encryption::TAG_BYTES;
 use ring::hkdf;
 use std::{fmt, sync::Arc};
-
-/// The error for data that the holder of a key did not encrypt in this role and place.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("encrypted data was changed, replaced or truncated after it left its author")]
-pub struct Tampered;
 
 /// The role of a ciphertext. It is authenticated, so that no ciphertext can stand in for one of another role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,15 +14,17 @@ mod records;
 mod saves;
 mod sealing;
 mod streams;
+mod tampered;
 mod terms;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-pub use cipher::{Cipher, DataRole, Tampered};
+pub use cipher::{Cipher, DataRole};
 pub use mask::HashMask;
 pub use masking::PrivateHashes;
 pub use matrixai_protocol::encryption::TAG_BYTES;
 pub use named::NamedArtifact;
 pub use sealing::{KeyPurpose, open_secret, seal_secret};
+pub use tampered::Tampered;
 pub use terms::training_subject;

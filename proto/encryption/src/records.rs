@@ -1,7 +1,7 @@
 //! Encrypts task records. An outer record carries the real one, and tells the coordinators only which task it
 //! is, whether the task has succeeded, and for a verified program whether two results are equal.
 
-use crate::cipher::{Cipher, Tampered};
+use crate::{Tampered, cipher::Cipher};
 use matrixai_proto::{
     bounded,
     results::TaskResult,

@@ -1,7 +1,7 @@
 //! Encrypts the artifacts of checkpoints, workspaces and volumes. Their headers and the list of their parts stay
 //! readable, because the coordinators collect garbage by them.
 
-use crate::cipher::{Cipher, Tampered};
+use crate::{Tampered, cipher::Cipher};
 use matrixai_proto::{bounded, v1::Checkpoint};
 use matrixai_protocol::checkpoint::{self, HEAD_BYTES, Origin};
 use prost::Message;

@@ -4,7 +4,7 @@
 //! secure for HPKE's key encapsulation (Thormarker, "On using the same key pair for Ed25519 and an X25519 based
 //! KEM", 2021), and no second key has to be registered, signed or backed up.
 
-use crate::cipher::{Cipher, Tampered};
+use crate::{Tampered, cipher::Cipher};
 use curve25519_dalek::edwards::CompressedEdwardsY;
 use hpke::{
     Deserializable, Kem, OpModeR, OpModeS, Serializable, aead::AesGcm256, kdf::HkdfSha256,

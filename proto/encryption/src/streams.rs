@@ -1,7 +1,7 @@
 //! Protects the live connections of an encrypted job: its standard input, which passes through the coordinators,
 //! and its QUIC streams, whose endpoints the coordinators introduce to each other.
 
-use crate::cipher::{Cipher, Tampered};
+use crate::{Tampered, cipher::Cipher};
 use matrixai_proto::v1::{ReadStdinReply, StreamAnswer, StreamClaim, WriteStdinRequest};
 
 const CHUNK: &str = "stdin";

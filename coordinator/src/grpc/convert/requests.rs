@@ -42,9 +42,14 @@ pub(crate) fn unknown(what: &str, id: &dyn fmt::Display) -> Status {
 }
 
 /// Returns the NOT_FOUND status for a job that has no tasks, because it is a training or does not exist.
-pub(crate) fn unknown_array(state: &matrixai_state::State, id: matrixai_state::ids::JobId) -> Status {
+pub(crate) fn unknown_array(
+    state: &matrixai_state::State,
+    id: matrixai_state::ids::JobId,
+) -> Status {
     if state.job(id).is_none() {
         return unknown("array", &id);
     }
-    Status::not_found(format!("job {id} is a training, which has no tasks or logs: follow it with `matrixai job watch`"))
+    Status::not_found(format!(
+        "job {id} is a training, which has no tasks or logs: follow it with `matrixai job watch`"
+    ))
 }

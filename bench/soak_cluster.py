@@ -1,0 +1,153 @@
+"""The cluster of soak.py: four coordinators and several workers, each in a Docker container with a disk and a clock of its own."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from glob import glob
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[1]
+COORDINATORS, WORKERS = 4, 6
+# This deadline ends a command that hangs. Faults delay commands by much less.
+COMMAND_TIMEOUT_S = 600
+
+
+def call(*command: str | Path, stdin: bytes = b"") -> str:
+    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
+
+
+def until(what: str, holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + COMMAND_TIMEOUT_S
+    while not holds():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"not within {COMMAND_TIMEOUT_S} s: {what}")
+        time.sleep(1)
+
+
+class CommandError(Exception):
+    """A command that has failed. `code` is a name from docs/reference/errors.md, or `hung`."""
+
+    def __init__(self, code: str, text: str) -> None:
+        super().__init__(f"{code}: {text}")
+        self.code = code
+
+
+@dataclass
+class Node:
+    name: str
+    container: str
+    address: str
+    # The host's directory that the container has as /node. Its subdirectory `disk` is a file system of its own.
+    home: Path
+    machine: str = ""
+    owner: str = ""
+
+    def pid(self) -> int:
+        """Returns the id of the container's main process on the host, or 0 if it is not running."""
+        return int(call("docker", "inspect", "--format={{.State.Pid}}", self.container))
+
+    def set_clock(self, offset_s: int) -> None:
+        (self.home / "clock.new").write_text(f"{offset_s:+}\n")
+        (self.home / "clock.new").rename(self.home / "clock")
+
+
+class Cluster:
+    """Closing `stack` removes the containers, their network, their image and their disks. The logs stay in `home`."""
+
+    def __init__(self, binary: Path, home: Path, stack: contextlib.ExitStack) -> None:
+        self.binary, self.home, self.stack, self.name = binary, home, stack, f"matrixai-soak-{os.getpid()}"
+        self.image = self.build_image()
+        # This range is reserved for benchmarks (RFC 2544), and an internal network has no route to anything else.
+        self.prefix = f"198.19.{os.getpid() % 256}"
+        call("docker", "network", "create", "--internal", f"--subnet={self.prefix}.0/24", self.name)
+        stack.callback(call, "docker", "network", "rm", self.name)
+        self.coordinators = [self.node(f"coordinator-{number}", 10 + number) for number in range(1, COORDINATORS + 1)]
+        self.workers = [self.node(f"worker-{number}", 20 + number) for number in range(1, WORKERS + 1)]
+        self.liar = self.workers[-1]
+        self.addresses = ",".join(f"{node.address}:7600" for node in self.coordinators)
+        call(binary, "certs", "ca", "--dir", home / "certs")
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
+        self.start_coordinators()
+        self.start_workers()
+
+    def build_image(self) -> str:
+        root = self.home / "image"
+        call(ROOT / "deploy/rootfs.sh", self.binary, root)
+        (root / "bin").mkdir()
+        shutil.copy(str(shutil.which("busybox")), root / "bin")
+        call("chroot", root, "/bin/busybox", "--install", "-s", "/bin")
+        (faketime,) = glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        shutil.copy(faketime, root / "lib/libfaketime.so")
+        for library in [word for word in call("ldd", faketime).split() if word.startswith("/")]:
+            call("install", "-D", library, f"{root}{library}")
+        call("tar", "-cf", self.home / "image.tar", "-C", root, ".")
+        call("docker", "import", self.home / "image.tar", self.name)
+        self.stack.callback(call, "docker", "rmi", self.name)
+        shutil.rmtree(root)
+        (self.home / "image.tar").unlink()
+        return self.name
+
+    def node(self, name: str, host: int) -> Node:
+        node = Node(name, f"{self.name}-{name}", f"{self.prefix}.{host}", self.home / name)
+        (node.home / "disk").mkdir(parents=True)
+        call("mount", "-t", "tmpfs", "-o", "size=2g,mode=755", "none", node.home / "disk")
+        self.stack.callback(call, "umount", node.home / "disk")
+        node.set_clock(0)
+        return node
+
+    def launch(self, node: Node, line: str, *options: str) -> None:
+        shutil.copy(self.home / "certs/ca.pem", node.home)
+        # A jump of the wall clock leaves the monotonic clock alone, as it does when NTP steps the time.
+        env = ["LD_PRELOAD=/lib/libfaketime.so", "FAKETIME_TIMESTAMP_FILE=/node/clock", "FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        env += ["NO_FAKE_STAT=1", "PATH=/usr/bin:/bin", "MATRIXAI_TLS_CA=/node/ca.pem"]
+        place = [f"--name={node.container}", f"--network={self.name}", f"--ip={node.address}", f"--volume={node.home}:/node", "--restart=always"]
+        call("docker", "run", "--detach", *place, *(f"--env={of}" for of in env), *options, self.image, "matrixai", *line.split())
+        self.stack.callback(call, "docker", "rm", "--force", node.container)
+        self.stack.callback(call, "sh", "-c", 'docker logs "$0" > "$1" 2>&1', node.container, node.home / "log.txt")
+
+    def start_coordinators(self) -> None:
+        for node in self.coordinators:
+            key = call(self.binary, "coordinator", "key", "--data", node.home / "disk/data")
+            call(self.binary, "certs", "node", key, "--dir", self.home / "certs", "--host", node.address)
+            for suffix in ("pem", "key"):
+                shutil.copy(self.home / f"certs/node-{key[:8]}.{suffix}", node.home / f"tls.{suffix}")
+            self.launch(node, f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key")
+        keys = [node.home / "disk/data/founding.key" for node in self.coordinators]
+        until("the coordinators have started", lambda: all('"ready"' in call("sh", "-c", 'docker logs "$0" 2>&1', node.container) for node in self.coordinators))
+        admins = " ".join(f"--admin {self.run('account key', key=name)['key']}" for name in ("first", "second"))
+        founding = " ".join(f"--bootstrap-key {key}" for key in keys)
+        self.run(f"cluster init --test --stake 0 --dispute 1min --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
+
+    def start_workers(self) -> None:
+        # The liar's checksums are wrong. Only verified jobs use that program.
+        (self.home / "lie").write_text("#!/bin/sh\necho 0000000000000000000000000000000000000000 ' -'\n")
+        (self.home / "lie").chmod(0o755)
+        for node in self.workers:
+            node.owner = self.run("account new", key=node.name)["account"]
+            shutil.copy(self.home / f"{node.name}.key", node.home / "owner.key")
+            lie = [f"--volume={self.home}/lie:/usr/bin/sha1sum:ro"] * (node is self.liar)
+            self.launch(node, f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25", "--env=MATRIXAI__PROGRAMS=renters", *lie)
+        for node in self.workers:
+            until(f"{node.name} is enrolled", lambda: self.run("machine list", key=node.name))  # noqa: B023
+            node.machine = self.run("machine list", key=node.name)[0]["machine"]
+            self.run(f"offer make {node.machine} --price 0.1 --valid 30d", key=node.name)
+        until("all machines are measured", lambda: len(self.run("offer list", key="first")) == WORKERS)
+
+    def run(self, line: str, *last: str, key: str) -> Any:
+        """Runs a command as the account `key`, and returns the last JSON value that it prints. Raises CommandError if it fails."""
+        command = [str(self.binary), "--output=json", f"--key={self.home}/{key}.key", *line.split(), *last]
+        try:
+            done = subprocess.run(command, cwd=self.home, env=self.env, input="", capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
+        except subprocess.TimeoutExpired as error:
+            raise CommandError("hung", f"{line}: {error.stderr!r}") from error
+        value = json.loads(done.stdout.splitlines()[-1]) if done.stdout else {}
+        if done.returncode:
+            code = value.get("error", {}).get("code", f"exit {done.returncode}") if isinstance(value, dict) else f"exit {done.returncode}"
+            raise CommandError(code, f"{line}: {done.stderr[-600:]}")
+        return value

@@ -1,0 +1,93 @@
+"""The faults of soak.py. Each is a context manager that injects a fault into one node, and ends it on exit."""
+
+import os
+import random
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+
+from soak_cluster import Cluster, Node, call, until
+
+
+@contextmanager
+def network_of(node: Node) -> Iterator[Callable[[str], object]]:
+    """Yields a function that runs a command in a node's network namespace. The open file keeps that alive if the node exits."""
+    until(f"{node.name} runs", node.pid)
+    with open(f"/proc/{node.pid()}/ns/net") as namespace:
+        yield lambda line: call("nsenter", f"--net=/proc/{os.getpid()}/fd/{namespace.fileno()}", "sh", "-ec", line)
+
+
+@contextmanager
+def dropping(node: Node, incoming: str, outgoing: str) -> Iterator[None]:
+    chains = f"chain i {{ type filter hook input priority 0; {incoming} drop; }}; chain o {{ type filter hook output priority 0; {outgoing} drop; }};"
+    with network_of(node) as run:
+        run(f"nft 'table ip soak {{ {chains} }}'")
+        yield
+        run("nft delete table ip soak")
+
+
+@contextmanager
+def kill(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
+    until(f"{node.name} runs", node.pid)
+    os.kill(node.pid(), signal.SIGKILL)
+    yield
+
+
+@contextmanager
+def outage(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
+    call("docker", "stop", "--time=0", node.container)
+    yield
+    call("docker", "start", node.container)
+
+
+@contextmanager
+def pause(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
+    until(f"{node.name} runs", node.pid)
+    call("docker", "pause", node.container)
+    yield
+    call("docker", "unpause", node.container)
+
+
+def isolation(_: Cluster, node: Node, __: random.Random) -> AbstractContextManager[None]:
+    return dropping(node, "iifname eth0", "oifname eth0")
+
+
+def partial_partition(cluster: Cluster, node: Node, draw: random.Random) -> AbstractContextManager[None]:
+    peers = ", ".join(peer.address for peer in draw.sample([of for of in cluster.coordinators if of is not node], 2))
+    return dropping(node, f"ip saddr {{ {peers} }}", f"ip daddr {{ {peers} }}")
+
+
+def loss(_: Cluster, node: Node, __: random.Random) -> AbstractContextManager[None]:
+    return dropping(node, "iifname eth0 numgen random mod 100 < 15", "oifname eth0 numgen random mod 1 > 0")
+
+
+@contextmanager
+def delay(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
+    """Queues packets for up to half a second behind a slow link. Unlike netem, tbf is in every kernel on which this has to run."""
+    with network_of(node) as run:
+        run("tc qdisc add dev eth0 root tbf rate 256kbit burst 4kb latency 500ms")
+        yield
+        run("tc qdisc delete dev eth0 root || true")
+
+
+@contextmanager
+def full_disk(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
+    filler = node.home / "disk/filler"
+    call("fallocate", "--length", str(max(shutil.disk_usage(filler.parent).free - (32 << 20), 1)), filler)
+    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=4k", "oflag=append", "conv=notrunc"], capture_output=True, check=False)
+    yield
+    filler.unlink()
+
+
+@contextmanager
+def clock_jump(_: Cluster, node: Node, draw: random.Random) -> Iterator[None]:
+    node.set_clock(draw.choice([-3600, -90, 90, 3600, 86400]))
+    yield
+    node.set_clock(0)
+
+
+FAULTS: list[Callable[[Cluster, Node, random.Random], AbstractContextManager[None]]] = [
+    kill, outage, pause, isolation, partial_partition, loss, delay, full_disk, clock_jump,
+]
