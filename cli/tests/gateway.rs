@@ -287,6 +287,11 @@ fn rentals_spending_and_checks_survive_kill_9() {
     let (key, other, before) = (site.key("add team"), site.key("add other"), funds());
     let with_adapter = site.run("add --model model.gguf --daily-budget 1 --adapter lora --yes");
     assert!(with_adapter.unwrap_err().contains("needs --here"));
+    assert!(
+        site.run("add --model model.gguf --here --trust self")
+            .unwrap_err()
+            .contains("cannot be used with")
+    );
     site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
     let mut server = site.start();
     let job = |server: &Server, number: usize| {

@@ -73,7 +73,11 @@ pub(crate) struct AddModelArgs {
 }
 
 #[derive(Debug, Args)]
-#[group(id = "gateway_market", multiple = true, conflicts_with = "here")]
+// clap does not derive the members of a group that flattens another one.
+#[group(id = "gateway_market", multiple = true, conflicts_with = "here", args = [
+    "daily_budget", "own_machines", "min_replicas", "max_replicas", "idle_s", "stages", "query", "verifiers", "trust",
+    "disclose", "plan", "yes",
+])]
 #[command(next_help_heading = MACHINES)]
 pub(crate) struct GatewayMarketArgs {
     /// Maximum cost of the model's machines in a day (UTC), in MAI, including fees and checks.

@@ -69,7 +69,10 @@ pub(crate) struct InferArgs {
 
 /// The options for a model on other machines.
 #[derive(Debug, Args)]
-#[group(id = "model_market", multiple = true, conflicts_with = "here")]
+// clap does not derive the members of a group that flattens another one.
+#[group(id = "model_market", multiple = true, conflicts_with = "here", args = [
+    "budget", "stages", "query", "verifiers", "trust", "disclose", "own_machines", "plan", "yes",
+])]
 #[command(next_help_heading = MACHINES)]
 pub(crate) struct ModelMarketArgs {
     /// Maximum total cost, in MAI, including fees.

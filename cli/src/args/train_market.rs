@@ -5,7 +5,11 @@ use matrixai_client::{duration, training::RentalOptions};
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Machines and cost")]
-#[group(id = "market", multiple = true, conflicts_with = "here")]
+// clap does not derive the members of a group that flattens another one.
+#[group(id = "market", multiple = true, conflicts_with = "here", args = [
+    "machines", "stages", "total_limit", "price_limit", "duration_s", "query", "verifiers", "trust", "disclose",
+    "rounds", "link", "outer_rate", "outer_momentum", "name", "public", "plan", "detach", "yes",
+])]
 pub(crate) struct MarketOptions {
     /// Number of machines that train together, at most 32 with --sync step. By default, as many as
     /// shorten the training, or up to three with --sync rounds or --label.
