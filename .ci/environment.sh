@@ -15,7 +15,7 @@ system_packages=(
 )
 python_packages=(
     numpy safetensors ruff==0.17.8 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.8
-    types-PyYAML cryptography grpcio grpcio-tools types-grpcio types-protobuf
+    PyYAML types-PyYAML cryptography grpcio grpcio-tools types-grpcio types-protobuf
 )
 
 step() { printf '\n== %s (%s s)\n' "$1" "$SECONDS"; }
