@@ -4,6 +4,8 @@
 
 x-matrixai: &matrixai
   image: ${MATRIXAI_IMAGE:-localhost/matrixai:latest}
+  # A process whose peers have stopped first can need more than the default of 10 s to exit.
+  stop_grace_period: 1m
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
