@@ -1,4 +1,4 @@
-"""The jobs of soak.py. Each kind has its own buyer, and raises WrongResult unless its result is the one that was computed locally."""
+"""The jobs of soak.py. Each kind has its own buyer, and raises WrongResult if its result differs from the reference."""
 
 import hashlib
 import json

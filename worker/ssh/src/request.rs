@@ -1,4 +1,4 @@
-//! What a client asks of a session.
+//! The programs, subsystems and terminal sizes that a client can request for a session.
 
 /// The names of the subsystems: SFTP, and the job's own command.
 pub(crate) const SFTP: &str = "sftp";
