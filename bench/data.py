@@ -24,6 +24,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from waiting import until
+
 MIB, GIB = 1 << 20, 1 << 30
 MODEL = "distilbert/distilgpt2"
 Figures = dict[str, float]
@@ -97,13 +99,6 @@ def seconds(action: Callable[[], object]) -> float:
     return time.monotonic() - started
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 900
-    while not condition():
-        assert time.monotonic() < deadline, "a wait has timed out"
-        time.sleep(0.05)
-
-
 def size_of(directory: Path) -> int:
     return int(subprocess.run(["du", "-sb", directory], capture_output=True, check=False).stdout.split()[0])
 
@@ -156,13 +151,13 @@ def store(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
     cluster.run("job run --wait --name bulky --keep out -- sh -c", f"head -c {GIB} /dev/urandom > out")
     before = cluster.proxy.bytes
     with subprocess.Popen([binary, "fetch", "bulky", "-o", "got"], cwd=home) as killed:
-        until(lambda: cluster.proxy.bytes > before + GIB // 2)
+        until("half has been sent", lambda: cluster.proxy.bytes > before + GIB // 2)
         killed.kill()
     cluster.run("fetch bulky -o got")
     assert (home / "got/out").stat().st_size == GIB
     figures["repeated_mib"] = (cluster.proxy.bytes - before - GIB) / MIB
     cluster.run("job delete bulky")
-    figures["freed_s"] = seconds(lambda: until(lambda: size_of(artifacts) < stored + MIB))
+    figures["freed_s"] = seconds(lambda: until("the space is free", lambda: size_of(artifacts) < stored + MIB))
     return figures
 
 
@@ -180,9 +175,9 @@ def peers(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
         before = cluster.proxy.bytes
         cluster.run("job release", job)
         if machines == 5:
-            until(lambda: cluster.proxy.bytes > before + GIB // 4)  # noqa: B023
+            until("a quarter has been sent", lambda: cluster.proxy.bytes > before + GIB // 4)  # noqa: B023
             cluster.workers[0].kill()
-        until(lambda: len(os.listdir(done)) >= machines)  # noqa: B023
+        until("the machines have the input", lambda: len(os.listdir(done)) >= machines)  # noqa: B023
         figures[f"gib_with_{machines}_surviving"] = (cluster.proxy.bytes - before) / GIB
         cluster.run("job cancel", job)
     return figures

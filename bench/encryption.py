@@ -19,8 +19,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from data import GIB, Cluster, seconds, until, write_noise
+from data import GIB, Cluster, seconds, write_noise
 from language import BASE, SlowCluster
+from waiting import until
 
 VARIANTS = {"plain": "", "encrypted": "--trust self"}
 
@@ -35,7 +36,7 @@ def programs(binary: str, home: Path, stack: contextlib.ExitStack) -> dict[str, 
     os.environ["XDG_CACHE_HOME"] = str(home / "cache")
     cluster = Cluster(binary, home, stack)
     cluster.add_worker()
-    until(lambda: '"encryption": true' in json.dumps(cluster.run("machine list")))
+    until("the machine is ready", lambda: '"encryption": true' in json.dumps(cluster.run("machine list")))
 
     def round_trip(options: str) -> float:
         # New bytes keep a plain job from reusing an earlier upload, and its output differs from its input.

@@ -28,6 +28,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import waiting
+
 RECOVERY_S_MAX = 15
 OUTAGES_S = (8, 20, 120)
 # A rented task runs this much longer than its outage lasts, and a rental is billed for at least a minute.
@@ -40,14 +42,7 @@ FETCHED_BYTES = 30_000_000
 SLOW_BYTES = 5_000_000
 
 Results = dict[str, Any]
-
-
-def wait_for(what: str, holds: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not holds():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what} did not happen within {TIMEOUT_S} s")
-        time.sleep(0.5)
+until = partial(waiting.until, deadline_s=TIMEOUT_S, pause_s=0.5)
 
 
 class Network:
@@ -155,7 +150,7 @@ class Network:
             listen = ["--data", "data", "--grpc", f"{address}:7600", "--web", f"{address}:7680"]
             tls = ["--tls-ca", str(certs / "ca.pem"), "--tls-cert", made["certificate"], "--tls-key", made["key"]]
             self.start(host, "coordinator", "coordinator", *listen, *tls)
-        wait_for("the start of the coordinators", lambda: all(self.output(host, "coordinator") for host in hosts))
+        until("the start of the coordinators", lambda: all(self.output(host, "coordinator") for host in hosts))
         self.env["MATRIXAI_CLUSTER"] = ",".join(f"{self.addresses[host]}:7600" for host in hosts)
         self.env["MATRIXAI_TLS_CA"] = str(certs / "ca.pem")
         self.env["MATRIXAI_KEY"] = str(self.folder / "user.key")
@@ -167,7 +162,7 @@ class Network:
         """Returns the id of the worker's machine."""
         options = ["--data", "data", "--owner", owner, "--programs", programs, "--cores", "8"]
         self.start(host, "worker", "worker", "--join", self.env["MATRIXAI_CLUSTER"], *options)
-        wait_for("the start of a worker", lambda: self.output(host, "worker").endswith("\n"))
+        until("the start of a worker", lambda: self.output(host, "worker").endswith("\n"))
         return str(json.loads(self.output(host, "worker").splitlines()[0])["machine"])
 
 
@@ -196,10 +191,10 @@ def commands_through(network: Network, fault: Callable[[], None]) -> Results:
         "logs": network.start("buyer", "logs", "logs", "-f", "ticking"),
         "wait": network.start("buyer", "wait", "job", "run", "--wait", *waiting),
     }
-    wait_for("the first output", lambda: network.output("buyer", "run") and network.output("buyer", "logs"))
-    wait_for("the start of the waiting task", Path(f"{go}.waits").exists)
+    until("the first output", lambda: network.output("buyer", "run") and network.output("buyer", "logs"))
+    until("the start of the waiting task", Path(f"{go}.waits").exists)
     running["fetch"] = network.start("buyer", "fetch", "fetch", "big", "--to", "fetched")
-    wait_for("the first fetched bytes", lambda: bytes_below(home / "fetched") > FETCHED_BYTES // 10)
+    until("the first fetched bytes", lambda: bytes_below(home / "fetched") > FETCHED_BYTES // 10)
 
     def progress(name: str) -> int:
         if name == "fetch":
@@ -284,7 +279,7 @@ def rented(network: Network) -> tuple[Results, bool]:
         settled = [row for row in listed if any(not speed["provisional"] for speed in row["measured"])]
         return len(settled) == len(OUTAGES_S)
 
-    wait_for("the measuring of the machines", all_measured)
+    until("the measuring of the machines", all_measured)
 
     def has_started(outage_s: int, run: subprocess.Popen[bytes]) -> bool:
         return bool(network.output(f"b{outage_s}", "run")) or run.poll() is not None
@@ -309,7 +304,7 @@ def rented(network: Network) -> tuple[Results, bool]:
             task = ["--", "sh", "-c", f"echo started; sleep {outage_s + TASK_MARGIN_S}"]
             options = ["--no-copies", "--budget", "1", "--yes", "--key", "own.key"]
             run = network.start(f"b{outage_s}", "run", "run", *options, *task)
-            wait_for("the start of a rented task", partial(has_started, outage_s, run))
+            until("the start of a rented task", partial(has_started, outage_s, run))
             results[outage_s] = pool.submit(run_through, outage_s, run)
         figures = {f"outage_{outage_s}_s": results[outage_s].result() for outage_s in OUTAGES_S}
     holds = all(

@@ -3,9 +3,10 @@
 
     sudo python3 bench/soak.py MATRIXAI [--minutes 120] [--seed 1] [--out DIRECTORY]
 
-It needs Docker, busybox-static, libfaketime, nftables, iproute2, and clang with wasi-libc. At any time, one coordinator and one worker may
-have a fault, and another worker always falsifies verified programs. The script prints its figures as JSON, and exits with status 1 if one
-misses its target. The directory keeps the timeline and the logs.
+It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, clang with wasi-libc, and the example `lying_coordinator`, which
+`cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a fault. In addition, one
+worker always falsifies verified programs, and one coordinator always lies to clients and workers. The script prints its figures as JSON,
+and exits with status 1 if one misses its target. The directory keeps the timeline and the logs.
 """
 
 import argparse
@@ -32,7 +33,7 @@ from soak_faults import FAULTS
 from soak_jobs import Jobs, WrongResult
 
 # Faults and competing buyers can cause these failures. Any other one needs an explanation.
-EXPECTED_FAILURES = {"no_machines", "unchecked", "expired", "machines_failed", "rent_ended"}
+EXPECTED_FAILURES = {"no_machines", "unchecked", "expired", "machines_failed", "rent_ended", "task_ended", "no_stream", "http 503"}
 FAULT_S, CALM_S = (5, 30), (5, 20)
 GROWTH_MAX = 0.05
 # Growth means little before the caches have filled, so shorter runs only report it.
@@ -110,13 +111,12 @@ class Soak:
 
     def sample_processes(self) -> None:
         while not self.ended.wait(10):
-            for node in self.long_lived:
-                with contextlib.suppress(OSError, TypeError):
-                    pid = node.pid()
+            for name, pid in [(node.name, node.pid()) for node in self.long_lived] + [("gateway", self.jobs.server.pid)]:
+                with contextlib.suppress(OSError, KeyError):
                     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
                     used = {"memory_kib": int(status["RssAnon"]), "threads": int(status["Threads"]), "files": len(os.listdir(f"/proc/{pid}/fd"))}
                     for resource, amount in used.items():
-                        self.samples[node.name, resource].append((time.monotonic() - self.begun, amount))
+                        self.samples[name, resource].append((time.monotonic() - self.begun, amount))
 
     def run(self, minutes: float) -> None:
         with ThreadPoolExecutor(len(self.jobs.kinds) + 4) as pool:
@@ -135,6 +135,7 @@ class Soak:
 
     def check_ledger(self) -> None:
         run = self.cluster.run
+        self.jobs.server.terminate()
         for buyer in self.jobs.kinds:
             try:
                 until(f"the holds of {buyer} are paid or refunded", lambda: not Decimal(run("account show", key=buyer)["held"]))  # noqa: B023
@@ -155,6 +156,12 @@ class Soak:
         for node in self.cluster.workers[:-1]:
             if node.machine in convicted or run("machine list", key=node.name)[0]["status"] in ("suspended", "revoked"):
                 self.violation(f"{node.name} is honest, but was convicted or suspended")
+
+    def check_lies(self) -> dict[str, Any]:
+        lies: dict[str, Any] = json.loads(self.cluster.front.communicate()[0])
+        if not lies["connections"] or lies["ran_invented_task"] or lies["entered_shell"]:
+            self.violation(f"the lying coordinator reports {lies}")
+        return lies
 
     def growth(self, minutes: float) -> dict[str, Any]:
         """Compares each resource's median in the last sixth of the run with that in the sixth before its middle."""
@@ -181,11 +188,11 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     call("strip", "-o", home / "matrixai", args.binary)
     with contextlib.ExitStack() as stack:
-        soak = Soak(Cluster(home / "matrixai", home, stack), args.seed)
+        soak = Soak(Cluster(home / "matrixai", args.binary.resolve().parent / "examples/lying_coordinator", home, stack), args.seed)
         soak.run(args.minutes)
         soak.check_ledger()
-        growth = soak.growth(args.minutes)
-    print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, "growth": growth, "violations": soak.violations}, indent=1))
+        lies, growth = soak.check_lies(), soak.growth(args.minutes)
+    print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, "lies": lies, "growth": growth, "violations": soak.violations}, indent=1))
     sys.exit(bool(soak.violations))
 
 

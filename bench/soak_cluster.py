@@ -5,29 +5,32 @@ import json
 import os
 import shutil
 import subprocess
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from glob import glob
 from pathlib import Path
 from typing import Any
+
+import waiting
 
 ROOT = Path(__file__).resolve().parents[1]
 COORDINATORS, WORKERS = 4, 6
 # This deadline ends a command that hangs. Faults delay commands by much less.
 COMMAND_TIMEOUT_S = 600
+# Each poll starts a process, so frequent ones would take CPU time from the cluster.
+until = partial(waiting.until, deadline_s=COMMAND_TIMEOUT_S, pause_s=1)
+# With these options of Docker, a worker can start containers of its own.
+NESTED_CONTAINERS = ["--cap-add=SYS_ADMIN", "--cap-add=NET_ADMIN", *(f"--security-opt={of}=unconfined" for of in ("seccomp", "apparmor", "systempaths"))]
 
 
 def call(*command: str | Path, stdin: bytes = b"") -> str:
     return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
 
 
-def until(what: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + COMMAND_TIMEOUT_S
-    while not holds():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {COMMAND_TIMEOUT_S} s: {what}")
-        time.sleep(1)
+def add_busybox(root: Path) -> None:
+    call("install", "-D", str(shutil.which("busybox")), root / "usr/bin/busybox")
+    (root / "bin").symlink_to("usr/bin")
+    call("chroot", root, "/usr/bin/busybox", "--install", "-s", "/usr/bin")
 
 
 class CommandError(Exception):
@@ -60,7 +63,7 @@ class Node:
 class Cluster:
     """Closing `stack` removes the containers, their network, their image and their disks. The logs stay in `home`."""
 
-    def __init__(self, binary: Path, home: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(self, binary: Path, lying_coordinator: Path, home: Path, stack: contextlib.ExitStack) -> None:
         self.binary, self.home, self.stack, self.name = binary, home, stack, f"matrixai-soak-{os.getpid()}"
         self.image = self.build_image()
         # This range is reserved for benchmarks (RFC 2544), and an internal network has no route to anything else.
@@ -74,24 +77,31 @@ class Cluster:
         call(binary, "certs", "ca", "--dir", home / "certs")
         self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
         self.start_coordinators()
+        self.front = self.start_lying_coordinator(lying_coordinator)
         self.start_workers()
 
     def build_image(self) -> str:
         root = self.home / "image"
         call(ROOT / "deploy/rootfs.sh", self.binary, root)
-        (root / "bin").mkdir()
-        shutil.copy(str(shutil.which("busybox")), root / "bin")
-        call("chroot", root, "/bin/busybox", "--install", "-s", "/bin")
+        add_busybox(root)
+        # The liar mounts a program of its own over this one, which therefore must not be a link to BusyBox.
+        (root / "usr/bin/sha1sum").unlink()
+        (root / "usr/bin/sha1sum").write_text('#!/bin/sh\nexec busybox sha1sum "$@"\n')
+        (root / "usr/bin/sha1sum").chmod(0o755)
+        crun = shutil.copy(str(shutil.which("crun")), root / "usr/bin")
         (faketime,) = glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         shutil.copy(faketime, root / "lib/libfaketime.so")
-        for library in [word for word in call("ldd", faketime).split() if word.startswith("/")]:
+        for library in [word for word in call("ldd", faketime, crun).split() if word.startswith("/") and not word.endswith(":")]:
             call("install", "-D", library, f"{root}{library}")
-        call("tar", "-cf", self.home / "image.tar", "-C", root, ".")
-        call("docker", "import", self.home / "image.tar", self.name)
-        self.stack.callback(call, "docker", "rmi", self.name)
+        add_busybox(self.home / "box")
+        call("docker", "save", "--output", self.home / "box.tar", self.import_image(self.home / "box", f"{self.name}-box"))
+        return self.import_image(root, self.name)
+
+    def import_image(self, root: Path, name: str) -> str:
+        call("sh", "-ec", 'tar -c -C "$0" . | docker import - "$1"', root, name)
+        self.stack.callback(call, "docker", "rmi", name)
         shutil.rmtree(root)
-        (self.home / "image.tar").unlink()
-        return self.name
+        return name
 
     def node(self, name: str, host: int) -> Node:
         node = Node(name, f"{self.name}-{name}", f"{self.prefix}.{host}", self.home / name)
@@ -114,7 +124,7 @@ class Cluster:
     def start_coordinators(self) -> None:
         for node in self.coordinators:
             key = call(self.binary, "coordinator", "key", "--data", node.home / "disk/data")
-            call(self.binary, "certs", "node", key, "--dir", self.home / "certs", "--host", node.address)
+            call(self.binary, "certs", "node", key, "--dir", self.home / "certs", "--host", f"{node.address},{self.prefix}.1")
             for suffix in ("pem", "key"):
                 shutil.copy(self.home / f"certs/node-{key[:8]}.{suffix}", node.home / f"tls.{suffix}")
             self.launch(node, f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key")
@@ -124,6 +134,26 @@ class Cluster:
         founding = " ".join(f"--bootstrap-key {key}" for key in keys)
         self.run(f"cluster init --test --stake 0 --dispute 1min --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
 
+    def start_lying_coordinator(self, program: Path) -> subprocess.Popen[bytes]:
+        """Lets the last coordinator lie to clients and workers, which from now on try it first. It still follows the log."""
+        node = self.coordinators[-1]
+        shutil.copy(node.home / "disk/data/node.key", node.home)
+        # The host has this address in the containers' network, which exists only for this run.
+        address, cluster = f"{self.prefix}.1:7600", self.run("cluster status", key="first")["cluster_id"]
+        front = self.spawn("lying-coordinator", program, address, f"{node.address}:7600", cluster, node.home)
+        if not (front.stdout and front.stdout.readline()):
+            raise RuntimeError("the lying coordinator has not started")
+        self.addresses = self.env["MATRIXAI_CLUSTER"] = ",".join([address, *self.addresses.split(",")[:-1]])
+        return front
+
+    def spawn(self, name: str, *command: str | Path) -> subprocess.Popen[bytes]:
+        """Starts a process on the host, whose log is in `home`."""
+        with (self.home / f"{name}.txt").open("w") as log:
+            process = subprocess.Popen(command, cwd=self.home, env=self.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
+        self.stack.callback(process.wait)
+        self.stack.callback(process.kill)
+        return process
+
     def start_workers(self) -> None:
         # The liar's checksums are wrong. Only verified jobs use that program.
         (self.home / "lie").write_text("#!/bin/sh\necho 0000000000000000000000000000000000000000 ' -'\n")
@@ -132,7 +162,8 @@ class Cluster:
             node.owner = self.run("account new", key=node.name)["account"]
             shutil.copy(self.home / f"{node.name}.key", node.home / "owner.key")
             lie = [f"--volume={self.home}/lie:/usr/bin/sha1sum:ro"] * (node is self.liar)
-            self.launch(node, f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25", "--env=MATRIXAI__PROGRAMS=renters", *lie)
+            line = f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25 --programs renters"
+            self.launch(node, line, *NESTED_CONTAINERS, *lie)
         for node in self.workers:
             until(f"{node.name} is enrolled", lambda: self.run("machine list", key=node.name))  # noqa: B023
             node.machine = self.run("machine list", key=node.name)[0]["machine"]

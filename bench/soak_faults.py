@@ -6,7 +6,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 
 from soak_cluster import Cluster, Node, call, until
 
@@ -88,6 +88,17 @@ def clock_jump(_: Cluster, node: Node, draw: random.Random) -> Iterator[None]:
     node.set_clock(0)
 
 
+@contextmanager
+def falsified_files(cluster: Cluster, _: Node, __: random.Random) -> Iterator[None]:
+    """Changes the first byte of every artifact that the dishonest coordinator stores. Nothing restores them."""
+    for path in (cluster.coordinators[-1].home / "disk/data/artifacts").glob("??/*"):
+        with suppress(FileNotFoundError), path.open("r+b") as file:
+            changed = bytes((byte + 1) % 256 for byte in file.read(1))
+            file.seek(0)
+            file.write(changed)
+    yield
+
+
 FAULTS: list[Callable[[Cluster, Node, random.Random], AbstractContextManager[None]]] = [
-    kill, outage, pause, isolation, partial_partition, loss, delay, full_disk, clock_jump,
+    kill, outage, pause, isolation, partial_partition, loss, delay, full_disk, clock_jump, falsified_files,
 ]

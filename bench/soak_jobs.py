@@ -3,16 +3,19 @@
 import hashlib
 import json
 import shutil
+import urllib.error
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from soak_cluster import ROOT, Cluster, call
+from soak_cluster import COMMAND_TIMEOUT_S, ROOT, Cluster, CommandError, call
 
 TASKS = 4
 TRAINING = "train --data example:stories --layers 1 --width 32 --heads 2 --inner 64 --steps 12 --batch 4 --sync step --seed 1"
 INFERENCE = "infer --model model --input prompts.txt --max-tokens 8"
 RENT = "--budget 1 --yes"
+BOX = "--image box.tar --volume notes:/data"
 
 
 class WrongResult(Exception):
@@ -40,7 +43,7 @@ def outputs(job: Any) -> list[str]:
 class Jobs:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.home = cluster, cluster.home
-        kinds = [self.array, self.verified, self.wasm, self.encrypted, self.training, self.inference, self.table]
+        kinds = [self.array, self.verified, self.wasm, self.encrypted, self.training, self.inference, self.table, self.volume, self.workspace, self.gateway]
         self.kinds: dict[str, Callable[[int], None]] = {kind.__name__: kind for kind in kinds}
         for buyer in self.kinds:
             cluster.run("account new", key=buyer)
@@ -56,6 +59,16 @@ class Jobs:
             table = table.replace(old, new)
         (self.home / "digits.toml").write_text(table)
         self.table_model: str | None = None
+        # For each buyer with a volume, the turns whose lines are known to be saved.
+        self.saved: dict[str, set[str]] = {"volume": set(), "workspace": set()}
+        for buyer in self.saved:
+            cluster.run("volume create notes", key=buyer)
+        cluster.run("gateway --data site add --model model --name rented --daily-budget 50 --max-replicas 1 --yes", key="gateway")
+        cluster.run("gateway --data site add --model model --name local --here", key="gateway")
+        self.api_key = cluster.run("gateway --data site key add team", key="gateway")["api_key"]
+        self.server = cluster.spawn("gateway", cluster.binary, "--output=json", "--key=gateway.key", "gateway", "--data=site", "--listen=127.0.0.1:0")
+        assert self.server.stdout
+        self.base_url = json.loads(self.server.stdout.readline())["base_url"]
 
     def array(self, turn: int) -> None:
         job = self.cluster.run(f"run {RENT} --tasks {TASKS} -- sh -c", f"sleep 2; echo {turn} {{index}}", key="array")
@@ -93,3 +106,39 @@ class Jobs:
         job = self.cluster.run("job submit digits.toml --wait", key="table")
         self.table_model = self.table_model or job["model"]
         expect(job["model"], self.table_model)
+
+    def check_volume(self, buyer: str) -> None:
+        out = self.home / f"{buyer}-notes"
+        shutil.rmtree(out, ignore_errors=True)
+        self.cluster.run(f"volume get notes -o {out}", key=buyer)
+        expect(self.saved[buyer] - {line for path in out.glob("turns") for line in path.read_text().split()}, set())
+
+    def volume(self, turn: int) -> None:
+        job = self.cluster.run(f"run {RENT} {BOX} -- sh -c", f"echo {turn} >> /data/turns", key="volume")
+        if not job.get("unsaved_volumes"):
+            self.saved["volume"].add(str(turn))
+        self.check_volume("volume")
+
+    def workspace(self, turn: int) -> None:
+        job = self.cluster.run(f"rent {RENT} {BOX} --detach", key="workspace")["job"]
+        try:
+            self.cluster.run(f"ssh {job} --", f"echo {turn} >> /data/turns", key="workspace")
+        finally:
+            stopped = self.cluster.run(f"stop {job}", key="workspace")
+        if not stopped.get("unsaved_volumes"):
+            self.saved["workspace"].add(str(turn))
+        self.check_volume("workspace")
+
+    def complete(self, model: str, prompt: str) -> str:
+        body = json.dumps({"model": model, "prompt": prompt, "max_tokens": 8, "temperature": 0}).encode()
+        request = urllib.request.Request(f"{self.base_url}/completions", body, {"Authorization": f"Bearer {self.api_key}", "Content-Type": "application/json"})
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=COMMAND_TIMEOUT_S) as response:
+                return str(json.load(response)["choices"][0]["text"])
+        except urllib.error.HTTPError as error:
+            raise CommandError(f"http {error.code}", error.read().decode()) from error
+        except OSError as error:
+            raise CommandError("hung", f"the gateway has not answered: {error}") from error
+
+    def gateway(self, turn: int) -> None:
+        expect(self.complete("rented", f"On day {turn}"), self.complete("local", f"On day {turn}"))

@@ -26,6 +26,22 @@ fn noise(seed: u8, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
+fn other_limits_leave_the_quota_alone_and_a_higher_price_is_announced() {
+    let cluster = Cluster::bootstrap_with(&["--no-measuring", "--storage-quota", "4MiB"]);
+    let me = Person::new(&cluster, "me");
+    let after = |words: &[&str]| {
+        cluster.run(&[&["admin", "--key", "operator.key"], words].concat());
+        me.json("storage list", "")
+    };
+    assert_eq!(after(&["limits", "--open-max", "9"])["quota_bytes"], 4 << 20);
+    assert!(after(&["limits", "--storage", "0"])["quota_bytes"].is_null());
+    let list = after(&["storage-price", "2"]);
+    assert!(list["price"] == "0" && list["next_price"]["price"] == "2000000000", "{list}");
+    assert!(me.stdout_of("storage list", "").contains("storage will cost 2 MAI"));
+    assert!(after(&["storage-price", "0"])["next_price"].is_null());
+}
+
+#[test]
 fn a_deleted_job_frees_its_quota_on_every_coordinator() {
     let mut cluster = Cluster::bootstrap_with(&["--no-measuring", "--storage-quota", "4MiB"]);
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));

@@ -169,7 +169,7 @@ fn behind_a_liar(
     let (mut me, home) = (Person::new(&cluster, "me"), cluster.home.path().to_owned());
     me.stdout_of("faucet 7", "");
     let front = Arc::new(Front {
-        upstream: cluster.addresses()[3].clone(),
+        upstream: runtime.block_on(async { crate::harness::lazy_channel(&cluster.addresses()[3]) }),
         signer: Signer::from_seed(seed(&home.join("coordinator-4/data/node.key"))).unwrap(),
         cluster_id: cluster.id(),
         has_run_invention: false.into(),

@@ -249,17 +249,10 @@ fn block_on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T,
     let threads = thread::available_parallelism()
         .map_or(RUNTIME_THREADS_MIN, usize::from)
         .max(RUNTIME_THREADS_MIN);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_name("runtime")
-        .enable_all()
-        .build()
-        .map_err(|error| Error::System { what: "start the runtime", error })?;
-    let mut runtime = Some(runtime);
-    // actix calls this closure only once.
-    let system =
-        actix::System::with_tokio_rt(|| runtime.take().expect("the runtime is taken once"));
-    system.block_on(work)
+    matrixai_transport::with_runtime(threads, |runtime| {
+        actix::System::with_tokio_rt(|| runtime).block_on(work)
+    })
+    .map_err(|error| Error::System { what: "start the runtime", error })?
 }
 
 fn watch_signals(stop: watch::Sender<bool>) -> Result<impl Future<Output = ()>, Error> {

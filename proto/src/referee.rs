@@ -14,6 +14,8 @@ use std::fmt;
 pub const REFEREE_SUBCOMMAND: &str = "judge-dispute";
 /// The exit status of a referee that has failed through its host's fault, such as a damaged file.
 pub const HOST_FAILURE_STATUS: u8 = 75;
+/// The maximum length of a finding's text that the ledger accepts, in bytes.
+pub const FINDING_TEXT_BYTES_MAX: usize = 200;
 
 /// The party in whose name an artifact is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

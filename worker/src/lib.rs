@@ -180,14 +180,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         .with_ansi(io::stderr().is_terminal())
         .try_init()
         .ok();
-    let system = actix::System::with_tokio_rt(|| {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(RUNTIME_THREADS)
-            .enable_all()
-            .build()
-            .expect("the system can create the runtime's threads and timer")
-    });
-    system.block_on(async {
+    let work = async {
         let stop = signals().map_err(|error| Error::System("listen for signals", error))?;
         let collector =
             Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
@@ -199,7 +192,11 @@ pub fn run(config: Config) -> Result<(), Error> {
             traces.shutdown().await;
         }
         served
+    };
+    matrixai_transport::with_runtime(RUNTIME_THREADS, |runtime| {
+        actix::System::with_tokio_rt(|| runtime).block_on(work)
     })
+    .map_err(|error| Error::System("start the runtime", error))?
 }
 
 /// Runs a worker in the current actix system until `stop` completes. `ready` is called once, when

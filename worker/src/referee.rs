@@ -7,7 +7,7 @@ mod replay;
 use matrixai_kernels::Unthrottled;
 use matrixai_model::WeightFile;
 use matrixai_proto::{
-    referee::{HOST_FAILURE_STATUS, Provenance, RefereeMessage},
+    referee::{FINDING_TEXT_BYTES_MAX, HOST_FAILURE_STATUS, Provenance, RefereeMessage},
     v1::{self, DisputeFinding, dispute_case::Claim},
 };
 use matrixai_protocol::{Hash, sha256};
@@ -30,14 +30,12 @@ const TASK_BYTES_MAX: u64 = 16 << 30;
 const THREADS_MAX: u32 = 4;
 /// The niceness of the process, with which it uses only time that the ledger leaves.
 const NICE: i32 = 19;
-/// The maximum length of a finding's text that the ledger accepts, in bytes.
-const TEXT_BYTES_MAX: usize = 200;
 
 /// Judges the dispute that the parent sends, and returns the exit status of the process.
 pub(crate) fn serve() -> ExitCode {
     let served = find().and_then(|mut finding| {
-        finding.text =
-            crate::text::truncate(&finding.text, TEXT_BYTES_MAX).replace(char::is_control, " ");
+        finding.text = crate::text::truncate(&finding.text, FINDING_TEXT_BYTES_MAX)
+            .replace(char::is_control, " ");
         send(&RefereeMessage::Finding(finding))
     });
     served.map_or(ExitCode::from(HOST_FAILURE_STATUS), |()| ExitCode::SUCCESS)

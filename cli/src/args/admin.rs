@@ -60,6 +60,8 @@ pub(crate) enum AdminCommand {
         amount: String,
     },
     /// Set the price that accounts pay for the data that the coordinators store for them.
+    ///
+    /// A higher price applies after a notice of seven days, and a lower one at once.
     StoragePrice {
         /// Price in MAI per GiB and day; 0 makes storage free.
         amount: String,
@@ -140,7 +142,7 @@ pub(crate) struct LimitsArgs {
     #[arg(long, default_value_t = 0)]
     pub(crate) open_max: u32,
     /// Maximum total size of the artifacts that each coordinator accepts from the account, e.g.
-    /// 10GiB; 0 means no limit.
-    #[arg(long = "storage", alias = "storage-bytes", value_name = "SIZE", default_value = "0", value_parser = sizes::bytes)]
-    pub(crate) storage_bytes: u64,
+    /// 10GiB; 0 means no limit. Default: the current quota.
+    #[arg(long = "storage", alias = "storage-bytes", value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) storage_bytes: Option<u64>,
 }

@@ -228,6 +228,11 @@ async fn limits(context: &CliContext, args: LimitsArgs) -> Result<admin_action::
         Some(account) => context.resolve_id(IdKind::Account, &account).await?,
         None => Vec::new(),
     };
+    // New clusters have a quota, which a change of another limit must not remove.
+    let policy = context.client().await?.policy().await?;
+    let own = policy.account_limits.iter().find(|row| row.account == account);
+    let current = own.and_then(|row| row.limits).or(policy.limits).unwrap_or_default();
+    let storage_bytes = storage_bytes.unwrap_or(current.storage_bytes);
     let limits = v1::Limits { commands_per_s: rate, burst, open_max, storage_bytes };
     Ok(admin_action::Kind::SetLimits(v1::SetLimits {
         account,

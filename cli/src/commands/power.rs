@@ -13,14 +13,16 @@ use matrixai_client::{
     text,
 };
 use matrixai_proto::v1;
-use matrixai_protocol::power::{UT, after_hour, from_micro};
+use matrixai_protocol::{
+    calendar::DAY_MS,
+    power::{UT, after_hour, from_micro},
+};
 use matrixai_views as views;
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// The maximum number of hours in one replay, which is more than a century.
 const HOURS_MAX: u64 = 1_000_000;
-const DAY_MS: u64 = 86_400_000;
 /// The number of decimal places to which ut (the unit of computing power) can be given, since it is
 /// stored in millionths.
 const DECIMALS: usize = 6;

@@ -28,6 +28,7 @@ pub(crate) async fn list(context: &CliContext) -> Result<()> {
     let value = json!({
         "bytes": reply.bytes, "quota_bytes": (reply.quota_bytes > 0).then_some(reply.quota_bytes),
         "price": reply.price, "overdue": reply.overdue,
+        "next_price": (reply.next_price_ms > 0).then(|| json!({ "price": reply.next_price, "from_ms": reply.next_price_ms })),
         "items": Vec::from_iter(items), "item_count": reply.item_count,
     });
     output::show(context.format, &value, || {
@@ -74,6 +75,10 @@ fn summary(reply: &v1::GetStorageReply) -> String {
     };
     if reply.price != "0" {
         text += &format!(" Storage costs {} MAI per GiB and day.", wire_mai(&reply.price));
+    }
+    if reply.next_price_ms > 0 {
+        let (from, price) = (format_utc(reply.next_price_ms), wire_mai(&reply.next_price));
+        text += &format!(" From {from} UTC, storage will cost {price} MAI per GiB and day.");
     }
     if reply.overdue != "0" {
         text += &format!(

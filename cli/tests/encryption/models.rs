@@ -136,6 +136,18 @@ fn trainings_have_the_bits_of_plain_ones_and_a_proof() {
     buyer(&cluster, &format!("job share {job} {}", reader.account)).unwrap();
     reader.stdout_of("proof make shared --job", job);
     reader.stdout_of("proof verify shared", "");
+    for (command, reason) in [
+        (format!("logs {job}"), "have no output"),
+        (format!("job retry {job}"), "only array jobs"),
+        (
+            "catalog publish model rounds --name m --price 1 --licence MIT --with-verdict --yes"
+                .to_owned(),
+            "was encrypted",
+        ),
+    ] {
+        let (_, message) = buyer(&cluster, &command).unwrap_err();
+        assert!(message.contains(reason), "{command}: {message}");
+    }
     fs::remove_file(home.join("rounds/proof/mask.key")).unwrap();
     assert!(cluster.attempt(&["proof", "verify", "rounds"]).unwrap_err().1.contains("mask.key"));
     for (options, reason) in [
@@ -174,6 +186,14 @@ fn batches_servers_and_gateways_answer_like_plain_ones_and_only_consent_convicts
     let expected = choices(&cluster, "here");
     // The second command has no --trust, and continues the batch with its key.
     buyer(&cluster, &format!("{infer} {trust} --machines 2 --out batch --detach")).unwrap();
+    for (change, reason) in [
+        ("--trust none", "is encrypted"),
+        ("--trust self", "cannot change"),
+        (&format!("{trust} --disclose"), "cannot change"),
+    ] {
+        let (_, message) = buyer(&cluster, &format!("infer --out batch {change}")).unwrap_err();
+        assert!(message.contains(reason), "{change}: {message}");
+    }
     for (directory, command) in
         [("batch", "infer".to_owned()), ("stages", format!("{infer} {trust} --stages 2"))]
     {

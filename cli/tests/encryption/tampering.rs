@@ -28,7 +28,7 @@ impl Forger {
             Some((call, change)) if called.ends_with(call) => change(&bytes),
             _ => bytes,
         };
-        forward(upstream, path, requests).map_ok(forge).boxed()
+        forward(crate::harness::lazy_channel(upstream), path, requests).map_ok(forge).boxed()
     }
 
     fn change<M: Message + Default>(

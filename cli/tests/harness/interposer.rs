@@ -20,7 +20,7 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::{Service, http},
     server::StreamingService,
-    transport::{Endpoint, Server, server::TcpIncoming},
+    transport::{Channel, Server, server::TcpIncoming},
 };
 
 pub type Requests = Request<BoxStream<'static, Vec<u8>>>;
@@ -44,11 +44,10 @@ pub fn serve(
 }
 
 /// Forwards a call to a coordinator.
-pub fn forward(address: &str, path: &str, requests: Requests) -> Replies {
-    let (endpoint, path) =
-        (Endpoint::from_shared(format!("http://{address}")).unwrap(), path.parse().unwrap());
+pub fn forward(channel: Channel, path: &str, requests: Requests) -> Replies {
+    let path = path.parse().unwrap();
     let call = async move {
-        let mut client = tonic::client::Grpc::new(endpoint.connect_lazy());
+        let mut client = tonic::client::Grpc::new(channel);
         client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok::<_, Status>(client.streaming(requests, path, Verbatim).await?.into_inner())
     };

@@ -23,7 +23,6 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::{runtime::Runtime, sync::mpsc, task::AbortHandle};
-use tonic::transport::Endpoint;
 
 /// The false digest that the dishonest worker reports for every result.
 const FALSE_DIGEST: [u8; 32] = [7; 32];
@@ -129,8 +128,7 @@ impl Machine {
     pub async fn fetch(&self, job: &[u8], hash: &[u8]) -> Option<Vec<u8>> {
         let claim = ReadClaim { subject: hash.into(), job: job.into() }.encode_to_vec();
         let claim = self.signer.seal(self.cluster_id, READ, random().unwrap(), expires_ms(), claim);
-        let channel =
-            Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect_lazy();
+        let channel = super::lazy_channel(&self.address);
         let mut download = Download::new(hash, u64::MAX);
         download.connect(channel, Some(claim)).await.ok()?;
         download.read_to_end().await.ok()

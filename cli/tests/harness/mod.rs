@@ -43,6 +43,11 @@ pub const PROGRAM: &str = env!("CARGO_BIN_EXE_matrixai");
 pub const COORDINATOR: [&str; 7] =
     ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
 
+/// Returns a plaintext channel that connects at its first call. It needs a running runtime.
+pub fn lazy_channel(address: &str) -> tonic::transport::Channel {
+    tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy()
+}
+
 /// Converts an amount of MAI to minor units.
 pub fn minor(amount: &Value) -> i128 {
     let text = amount.as_str().unwrap();
@@ -143,11 +148,7 @@ impl Cluster {
     /// Bootstraps a cluster that does not benchmark its machines automatically, using the given
     /// coordinator configuration.
     pub fn bootstrap_without_measuring_with(config: &str) -> Self {
-        Self::configured(Path::new(PROGRAM), config).init_with(
-            "0",
-            &["--no-measuring"],
-            str::to_owned,
-        )
+        Self::configured(config).init_with("0", &["--no-measuring"], str::to_owned)
     }
 
     /// Bootstraps a cluster in which machines' earnings stay locked for a dispute period of
@@ -172,21 +173,15 @@ impl Cluster {
     /// Bootstraps a cluster with the given configuration, in which each coordinator advertises the
     /// proxy address that the closure returns for its real address.
     pub fn bootstrap_behind_proxy(config: &str, proxy: impl Fn(&str) -> String) -> Self {
-        Self::configured(Path::new(PROGRAM), config).init_behind(proxy)
+        Self::configured(config).init_behind(proxy)
     }
 
-    /// Bootstraps a cluster from the given binary and configuration.
-    pub fn bootstrap_from_binary(program: &Path, config: &str) -> Self {
-        Self::configured(program, config).init()
-    }
-
-    fn configured(program: &Path, config: &str) -> Self {
+    fn configured(config: &str) -> Self {
         let mut cluster = Self::empty();
         let file = cluster.configure(config);
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
         let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators =
-            folders.map(|directory| Process::start_as(program, &directory, &args)).collect();
+        cluster.coordinators = folders.map(|directory| Process::start(&directory, &args)).collect();
         cluster
     }
 

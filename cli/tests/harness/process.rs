@@ -28,12 +28,7 @@ impl Process {
     }
 
     pub fn start(directory: &Path, args: &[&str]) -> Self {
-        Self::start_as(Path::new(PROGRAM), directory, args)
-    }
-
-    /// Starts a process from the given binary, which may be another build.
-    pub(super) fn start_as(program: &Path, directory: &Path, args: &[&str]) -> Self {
-        Self::attempt(program, directory, args)
+        Self::attempt(Path::new(PROGRAM), directory, args)
             .unwrap_or_else(|message| panic!("{args:?} ended: {message}"))
     }
 

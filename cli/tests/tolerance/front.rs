@@ -1,4 +1,5 @@
 //! A coordinator that follows the log honestly, and lies to the clients and workers that connect to it.
+//! The example `lying_coordinator` runs it as a process, for the soak test.
 
 use super::interposer::{Replies, Requests, forward, serve};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -25,7 +26,7 @@ const INVENTED_ATTEMPT: u32 = 1_000;
 /// The liar's settings and what it has observed.
 #[derive(Debug)]
 pub(super) struct Front {
-    pub(super) upstream: String,
+    pub(super) upstream: tonic::transport::Channel,
     pub(super) signer: Signer,
     pub(super) cluster_id: [u8; 32],
     /// Whether the worker has completed a task that the liar invents whenever a real one is assigned.
@@ -70,13 +71,13 @@ impl Front {
                 let observer = Arc::clone(&self);
                 let requests = requests
                     .map(|messages| messages.inspect(move |bytes| observer.observe(bytes)).boxed());
-                let replies = forward(&self.upstream, path, requests);
+                let replies = forward(self.upstream.clone(), path, requests);
                 replies
                     .map_ok(move |bytes| stream::iter(self.with_inventions(&bytes)).map(Ok))
                     .try_flatten()
                     .boxed()
             }
-            _ => forward(&self.upstream, path, requests),
+            _ => forward(self.upstream.clone(), path, requests),
         }
     }
 

@@ -9,7 +9,10 @@ use crate::{
     site::ask,
 };
 use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
-use matrixai_protocol::money::{self, UNIT};
+use matrixai_protocol::{
+    calendar::DAY_MS,
+    money::{self, UNIT},
+};
 
 /// The name of the action that opens an account, for which the local agent creates a key.
 pub(crate) const OPEN_ACCOUNT: &str = "open-account";
@@ -18,7 +21,6 @@ pub(crate) const OPEN_ACCOUNT: &str = "open-account";
 const FAUCET_AMOUNT: u128 = 25 * UNIT;
 /// How far back to look for the rental that a form created, since the form may be a resubmission.
 const RECENT_RENTAL_MS: u64 = 60_000;
-const DAY_MS: u64 = 86_400_000;
 /// The lifetime of an offer to rent out a machine that is made through the web pages, in days.
 pub(crate) const OFFER_DAYS: u64 = 30;
 

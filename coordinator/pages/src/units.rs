@@ -1,13 +1,12 @@
 //! Human-readable formatting of quantities, with few digits and consistent units. The JSON API has
 //! the exact values.
 
-use matrixai_protocol::calendar;
+use matrixai_protocol::calendar::{self, DAY_MS};
 use matrixai_protocol::money;
 
-/// Minutes, hours and days in milliseconds.
+/// Minutes and hours in milliseconds.
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
-const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Formats floating-point operations per second with an SI prefix, such as `1.23 GFLOPS`.
 pub(crate) fn speed(ops_per_s: u64) -> String {

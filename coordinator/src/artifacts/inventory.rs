@@ -3,15 +3,13 @@
 
 use super::{ArtifactStore, quota::Holder};
 use matrixai_proto::v1::StoredItem;
-use matrixai_protocol::storage;
+use matrixai_protocol::{calendar::DAY_MS, storage};
 use matrixai_state::{
     State,
     ids::{AccountId, JobId},
     storage::OVERDUE_MS_MAX,
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-const DAY_MS: u64 = 86_400_000;
 
 /// The ledger's view of which data must be kept.
 pub(super) struct Inventory<'a> {

@@ -16,7 +16,7 @@ use matrixai_proto::{
     bounded::{self, Described},
     v1::{Bundle, ListingManifest},
 };
-use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX};
+use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX, calendar::DAY_MS};
 use matrixai_state::ids::JobId;
 use matrixai_state::{
     State,
@@ -33,7 +33,6 @@ const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The interval at which the store's ledger time is updated and short-lived artifacts are
 /// collected.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
-const DAY_MS: u64 = 86_400_000;
 
 /// Applies retention periodically until the coordinator stops. A `keep_days` of 0 keeps everything.
 pub(crate) async fn run(shared: Shared, keep_days: u32) {

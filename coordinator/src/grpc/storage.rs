@@ -29,10 +29,13 @@ impl Storage for StorageService {
         let account = AccountId(convert::id("account", &request.account)?);
         read_access::check_account(&state, request.claim.as_ref(), account)?;
         let overdue = state.storage_bill(account).filter(|bill| bill.overdue_ms.is_some());
+        let (next_price_ms, next_price) = state.next_storage_price().unwrap_or_default();
         let mut reply = v1::GetStorageReply {
             bytes: self.shared.artifacts().quota().usage(account),
             quota_bytes: state.limits_of(account).storage_bytes,
             price: state.storage_price().to_string(),
+            next_price: next_price.to_string(),
+            next_price_ms,
             overdue: overdue.map(|bill| bill.owed).unwrap_or_default().to_string(),
             ..Default::default()
         };

@@ -1,6 +1,7 @@
 //! Formats ledger timestamps in UTC, so that every component displays the same date.
 
-const DAY_MS: u64 = 86_400_000;
+/// The length of a day, in milliseconds.
+pub const DAY_MS: u64 = 86_400_000;
 
 /// The skew between ledger time and a wall clock, in milliseconds, above which the operator is
 /// warned.

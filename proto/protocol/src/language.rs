@@ -11,6 +11,7 @@ mod origin;
 
 pub use decoder::*;
 pub use features::*;
+pub use memory::PAGE_TOKENS;
 pub use objective::*;
 pub use options::*;
 pub use origin::*;

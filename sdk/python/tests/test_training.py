@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from live import Live
 
 import matrixai
 from matrixai import Cluster
@@ -78,3 +79,16 @@ def test_a_reward_that_breaks_interrupts_the_training_and_an_edited_one_starts_a
     script.write_text(scoring)
     assert cluster.train(model, PROMPTS, tmp_path / "out", **options).failed_groups == 0
     assert "starts from step 1" in caplog.text
+
+
+def test_a_training_and_a_batch_are_encrypted_for_the_buyers_own_machine(
+    live: Live, cluster: Cluster, model: Path, tmp_path: Path
+) -> None:
+    chats, marker = [{"prompt": "sky", "completion": "grey"}] * 4, "MarkerOfAnEncryptedPrompt"
+    options: Any = {"steps": 2, "batch": 2, "validation_fraction": 0, "seed": 1}
+    here = cluster.train(model, chats, tmp_path / "here", here=True, **options)
+    assert adapter(cluster.train(model, chats, tmp_path / "own", trust=["self"], **options)) == adapter(here)
+    batch = cluster.infer(model, ["sky", marker], tmp_path / "answers", max_tokens=8, trust=["self"])
+    assert batch.results()[0].text == "blue" and batch.jobs
+    stored = [path for path in (live.home / "coordinator").rglob("*") if path.is_file()]
+    assert stored and not [path for path in stored if marker.encode() in path.read_bytes()]

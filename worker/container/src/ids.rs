@@ -204,11 +204,17 @@ pub(crate) fn map_from_outside(process: &str, users: &str, groups: &str) -> io::
 }
 
 /// Calls unshare(2) to move this thread into new namespaces.
-pub(crate) fn unshare(flags: UnshareFlags) -> io::Result<()> {
-    debug_assert!(!flags.contains(UnshareFlags::FILES));
+///
+/// # Errors
+/// Fails if the kernel refuses to create the namespaces.
+///
+/// # Panics
+/// Panics if the flags would unshare the file descriptor table.
+pub fn unshare(flags: UnshareFlags) -> io::Result<()> {
+    assert!(!flags.contains(UnshareFlags::FILES));
     #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper")]
-    // SAFETY: only unsharing the file descriptor table could harm other threads, and callers never
-    // request that.
+    // SAFETY: only unsharing the file descriptor table could harm other threads, and the assertion
+    // excludes that.
     unsafe { unshare_unsafe(flags) }?;
     Ok(())
 }

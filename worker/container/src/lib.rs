@@ -34,7 +34,7 @@ pub use blueprint::{Bind, Blueprint, ContainerUser, DiskQuota, Networking, RESER
 pub use cdi::{CdiDevices, ContainerEdits};
 pub use engine::{CHANNEL, Engine, EngineJob};
 pub use helper::{run, shim_command};
-pub use ids::{HELPER_SUBCOMMAND, HostIds, IdMap};
+pub use ids::{HELPER_SUBCOMMAND, HostIds, IdMap, unshare};
 pub use layer_cache::{CachedLayer, LayerCache};
 pub use lookup::LayerStack;
 pub use private_network::{

@@ -3,9 +3,10 @@
 //! launcher's processes, and the kernel kills them all when the launcher exits for any reason.
 
 use super::NOBODY;
+use matrixai_container::unshare;
 use rustix::{
     mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change},
-    thread::{UnshareFlags, unshare_unsafe},
+    thread::UnshareFlags,
 };
 use std::{
     ffi::CStr,
@@ -112,14 +113,4 @@ pub(crate) fn is_inaccessible(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|found| {
         found.mode() & 0o001 == 0 && ![found.uid(), found.gid()].contains(&NOBODY)
     })
-}
-
-/// Calls unshare(2) to move this thread into new namespaces.
-fn unshare(flags: UnshareFlags) -> io::Result<()> {
-    debug_assert!(!flags.contains(UnshareFlags::FILES));
-    #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper")]
-    // SAFETY: only unsharing the file descriptor table could harm other threads, and callers never
-    // request that.
-    unsafe { unshare_unsafe(flags) }?;
-    Ok(())
 }

@@ -56,20 +56,12 @@ impl Client {
         self.job(id).await
     }
 
-    /// Downloads the manifest of a save. Its sizes are consistent, but its paths are as a machine
-    /// has reported them.
+    /// Downloads the manifest of a job's save, and decrypts it if the job is encrypted. Its sizes are
+    /// consistent, but its paths are as a machine has reported them.
     ///
     /// # Errors
     /// Fails if the cluster is too old to name the manifest or no longer stores it, if this key may
-    /// not read it, or if it is invalid.
-    pub async fn fetch_manifest(&self, save: &v1::CheckpointFigures) -> Result<v1::Checkpoint> {
-        self.decrypt_manifest(&Cipher::default(), save).await
-    }
-
-    /// Works like [`Self::fetch_manifest`], and also for a save of an encrypted job.
-    ///
-    /// # Errors
-    /// Fails like [`Self::fetch_manifest`] and [`Self::job_cipher`].
+    /// not read it, or if it is invalid. It also fails like [`Self::job_cipher`].
     pub async fn fetch_job_manifest(
         &self,
         job: &[u8],

@@ -73,6 +73,12 @@ pub(super) fn check_model(job: &v1::Job, model: &v1::InferenceModel) -> Result<(
 
 /// Checks that the weights in a model's directory are a training job's last checkpoint.
 pub(super) fn check_weights(job: &v1::Job, directory: &Path) -> Result<()> {
+    if job.encryption().is_some() {
+        return Err(Error::usage(
+            "the training was encrypted, so its record has only masked hashes, which no buyer could compare with the model",
+        )
+        .with_hint(": publish the model without --with-verdict"));
+    }
     let mut files = [ADAPTER_WEIGHTS, WEIGHTS]
         .map(|name| directory.join(name))
         .into_iter()

@@ -7,13 +7,13 @@ use matrixai_client::{
     money::{mai, parse_mai, units, wire_mai},
 };
 use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::calendar::DAY_MS;
 use prost::Message as _;
 use serde_json::json;
 
 /// The name of the refusal that the cluster gives when an account exceeds the faucet's daily limit
 /// of test money.
 const DAILY_LIMIT_REFUSAL: &str = "faucet_daily";
-const DAY_MS: u64 = 86_400_000;
 /// The number of recent transactions that are searched for earlier faucet payments.
 const MOVEMENTS: u64 = 1_000;
 

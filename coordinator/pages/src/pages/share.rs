@@ -20,7 +20,7 @@ use matrixai_proto::{
         sharing_client::SharingClient,
     },
 };
-use matrixai_protocol::money;
+use matrixai_protocol::{calendar::DAY_MS, money};
 
 const TITLE: &str = "Share a device";
 const LEAD: &str = "Earn with a computer while you are not using it. Other people's programs are \
@@ -32,7 +32,6 @@ const SYSTEMS: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> co
                        terminal closes, even during a rental. A Windows scheduled task keeps it \
                        running, and the command prints the steps to create one.</li></ul>";
 const PER_PAGE: u32 = 10;
-const DAY_MS: u64 = 86_400_000;
 /// The lifetime of the invitation cookie, in seconds. It is long so that a command copied a week
 /// ago still works with this page.
 const INVITATION_S: u64 = 30 * 86_400;

@@ -1,7 +1,10 @@
 //! Converts the computing power of machines and accounts to protobuf messages, in micro-ut.
 
 use matrixai_proto::v1;
-use matrixai_protocol::power::{PowerPolicy, ops_per_s, to_micro};
+use matrixai_protocol::{
+    calendar::DAY_MS,
+    power::{PowerPolicy, ops_per_s, to_micro},
+};
 use matrixai_state::{
     State,
     ids::{AccountId, MachineId},
@@ -10,7 +13,6 @@ use matrixai_state::{
 
 /// The maximum number of an account's machines in one response.
 const MACHINES_MAX: usize = 1_000;
-const DAY_MS: u64 = 86_400_000;
 
 /// Converts the policy that combines credit for benchmarks (drilling) and training into computing
 /// power to its protobuf form.

@@ -174,11 +174,7 @@ impl Action {
                     format!("Each offered machine requires a deposit of {} MAI.", InMai(*amount)),
                 );
             }
-            Action::SetStoragePrice(price) => {
-                state.storage.set_price(*price);
-                let text = format!("Storage costs {} MAI per GiB and day.", InMai(*price));
-                ctx.event("policy.storage_price", [0; 20], text);
-            }
+            Action::SetStoragePrice(price) => state.set_storage_price(ctx, *price),
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);
                 let text = format!("A party to a dispute may be offline for {outage_s} s.");

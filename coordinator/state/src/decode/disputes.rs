@@ -12,11 +12,10 @@ use crate::{
 };
 use matrixai_proto::{
     convert::bytes,
+    referee::FINDING_TEXT_BYTES_MAX,
     v1::{self, open_dispute::Claim},
 };
 
-/// The maximum length of a finding's text, in bytes.
-const TEXT_BYTES_MAX: usize = 200;
 /// The longest outage that the administrators can allow, in seconds (a week).
 const OUTAGE_S_MAX: u32 = 604_800;
 
@@ -45,7 +44,7 @@ pub(super) fn judge(c: v1::JudgeDispute) -> Result<Command, Refusal> {
     let kind = FindingKind::ALL.into_iter().find(|known| known.as_str() == kind);
     let kind = kind
         .ok_or_else(|| malformed("the finding must be narrowed, decided, missing or undecided"))?;
-    if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
+    if text.len() > FINDING_TEXT_BYTES_MAX || text.contains(char::is_control) {
         return Err(malformed("a finding's text has at most 200 bytes and no control characters"));
     }
     let finding = Finding { kind, index, is_last, against: [defender, challenger], text };

@@ -6,13 +6,15 @@ use crate::{
     context::Context,
     ids::{AccountId, NodeId},
     ledger::purchases,
-    money::Money,
+    money::{InMai, Money},
     outcome::Refusal,
     rows::storage::StorageBill,
     state::State,
 };
+use matrixai_protocol::calendar::{DAY_MS, format_utc};
 
-const DAY_MS: u64 = 86_400_000;
+/// The notice of a higher price, in ms. Without it, administrators could take the balance of any account that stores data.
+const PRICE_NOTICE_MS: u64 = 7 * DAY_MS;
 const MIB_PER_GIB: u64 = 1_024;
 /// The time after which the volumes of an account that does not pay are deleted, in ms.
 pub const OVERDUE_MS_MAX: u64 = 30 * DAY_MS;
@@ -20,7 +22,29 @@ pub const OVERDUE_MS_MAX: u64 = 30 * DAY_MS;
 impl State {
     /// Returns the price of storing one GiB for one day.
     pub fn storage_price(&self) -> Money {
-        self.storage.price.get(&()).copied().unwrap_or_default()
+        match self.storage.next_price.get(&()) {
+            Some((from_ms, price)) if *from_ms <= self.now_ms() => *price,
+            _ => self.storage.price.get(&()).copied().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the time in ms from which an announced price applies, and that price, unless it applies already.
+    pub fn next_storage_price(&self) -> Option<(u64, Money)> {
+        self.storage.next_price.get(&()).copied().filter(|(from_ms, _)| *from_ms > self.now_ms())
+    }
+
+    /// Lowers the price at once, or announces a higher one. Either replaces an earlier announcement.
+    pub(crate) fn set_storage_price(&mut self, ctx: &mut Context, price: Money) {
+        let current = self.storage_price();
+        self.storage.price.insert((), current.min(price));
+        self.storage.next_price.remove(&());
+        let mut text = format!("Storage costs {} MAI per GiB and day", InMai(price));
+        if price > current {
+            let from_ms = ctx.now_ms.saturating_add(PRICE_NOTICE_MS);
+            self.storage.next_price.insert((), (from_ms, price));
+            text += &format!(" from {} UTC", format_utc(from_ms));
+        }
+        ctx.event("policy.storage_price", [0; 20], text + ".");
     }
 
     /// Returns an account's storage bill, unless it stores and owes nothing.

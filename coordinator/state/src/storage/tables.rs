@@ -26,14 +26,10 @@ subsystem! {
         pub(super) urls: Table<(AccountId, Vault), Hash, 64> = "bucket_urls",
         /// The price of one GiB for one day.
         pub(super) price: Table<(), Money, 4> = "storage_price",
+        /// The time at which an announced increase takes effect, and the price from then on.
+        pub(super) next_price: Table<(), (u64, Money), 4> = "next_storage_price",
         pub(super) bills: Table<AccountId, StorageBill, 16> = "storage_bills",
         /// The keys of the encrypted volumes.
         pub(super) keys: Table<VolumeId, crate::rows::encryption::KeyGrant, 16> = "volume_keys",
-    }
-}
-
-impl Storage {
-    pub(crate) fn set_price(&mut self, price: Money) {
-        self.price.insert((), price);
     }
 }

@@ -17,16 +17,21 @@ use matrixai_state::{
 
 /// Returns a world in which these machines play, and `rig1` has given the only answer of the job `j`.
 fn answered(players: &[&str], is_served: bool, forged: u32) -> World {
+    answered_under("", players, is_served, forged)
+}
+
+/// Works like [`answered`] for a job with further terms.
+fn answered_under(more_terms: &str, players: &[&str], is_served: bool, forged: u32) -> World {
     let mut world = market();
     for name in players {
         attempt(
             &mut world,
             name,
-            "capacity containers=none streams=yes inference=yes disputes=yes",
+            "capacity containers=none streams=yes inference=yes disputes=yes encryption=1",
         );
     }
     let terms = format!(
-        "vault=v bundle=b tasks=1 alone=1 verifiers=cores>=1 query=machine==\"{}\"",
+        "vault=v bundle=b tasks=1 alone=1 verifiers=cores>=1 query=machine==\"{}\" {more_terms}",
         world.machine("rig1")
     );
     let lines = if is_served {
@@ -127,6 +132,31 @@ fn a_buyer_that_controls_all_verifiers_pays_the_honest_provider() {
             assert!(rental.paid >= earned, "{case}");
             world.finish();
         }
+    }
+}
+
+#[test]
+fn a_buyer_that_discloses_nothing_pays_for_a_contradicted_answer() {
+    for is_served in [true, false] {
+        let encrypted = "encrypted_for=alice,carol,dave,erin keys=bob,m1,m2,m3,rig1";
+        let mut world = answered_under(encrypted, &MACHINES, is_served, 1);
+        until_decided(&mut world, |world| {
+            ["m1", "m2", "m3"].iter().for_each(|name| drop(language::answer(world, name)));
+            judge(world, |_| false);
+        });
+        assert!(world.state.undisclosed_disputes(world.job("j")) > 0);
+        assert!(world.state.disputes().all(|row| row.is_about_storage() || row.rounds.is_empty()));
+        let rental = AgreementId(world.named("rental"));
+        let earned = world.state.agreement(rental).unwrap().earned(world.now_ms);
+        run_lines(
+            &mut world,
+            "wait 21m
+             see agreement rental closed=no returned=0
+             see machine rig1 stake=5MAI frozen=no
+             see machine m1 stake=5MAI frozen=no",
+        );
+        assert!(earned > 0 && world.state.agreement(rental).unwrap().paid >= earned);
+        world.finish();
     }
 }
 

@@ -6,7 +6,7 @@ use super::{Decoder, GroupSettings, LanguageSpec, Objective, Precision};
 /// The number of tokens in a micro-batch, unless one example has more.
 const MICRO_BATCH_TOKENS: u64 = 512;
 /// The number of tokens in a page of a KV cache.
-const PAGE_TOKENS: u32 = 64;
+pub const PAGE_TOKENS: u32 = 64;
 
 impl LanguageSpec {
     /// Estimates the memory of a training in rounds. It covers the weight files, ten copies of the

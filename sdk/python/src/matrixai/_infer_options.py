@@ -90,7 +90,8 @@ def owners(trust: str | Sequence[str]) -> str:
 
 def names_machines(options: MachineOptions) -> bool:
     """Returns whether the options say where to compute. Otherwise the program would choose a budget by itself."""
-    return bool(options.get("budget") is not None or options.get("own_machines") or options.get("here") or options.get("trust") in (["self"], ("self",), "self"))
+    trusts_only_self = options.get("trust") in (["self"], ("self",), "self")
+    return bool(options.get("budget") is not None or options.get("own_machines") or options.get("here") or trusts_only_self)
 
 
 @contextmanager

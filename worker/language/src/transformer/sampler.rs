@@ -17,6 +17,9 @@ use matrixai_protocol::{
     philox::Philox,
 };
 
+// The ledger's rules count the pages that the kernels index, and cannot depend on that package.
+const _: () = assert!(PAGE_TOKENS == matrixai_protocol::language::PAGE_TOKENS as usize);
+
 /// The number of sequences that are decoded together, unless one group has more. Beyond it, reading the
 /// weights is no longer the larger part of the time.
 const SEQUENCES_MAX: usize = 32;
