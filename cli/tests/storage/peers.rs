@@ -134,13 +134,10 @@ fn six_machines_share_an_input_although_one_is_killed_and_one_sends_wrong_parts(
     let liar = (0..6).min_by_key(rank).unwrap();
     Machine::take_over(&mut cluster, liar).serve(&runtime, WrongParts(Arc::clone(&lies)));
 
-    let done = me.directory.join("done");
-    fs::create_dir(&done).unwrap();
-    let script = format!(
-        "cmp input {0}/input && touch {0}/done/{{index}}; sleep 900",
-        me.directory.display()
+    me.stdout_of(
+        "job run --name six --tasks 6 --per-machine 1 --input input -- sh -c",
+        "sha256sum input; sleep 900",
     );
-    me.stdout_of("job run --tasks 6 --per-machine 1 --input input -- sh -c", &script);
     cluster.until("a quarter has been sent", |_| sent.load(Ordering::Relaxed) > bytes / 4);
     cluster.workers[(liar + 1) % 6].kill();
     // Each quarter has a deadline of its own, so that a large input is not taken for a hung transfer.
@@ -149,8 +146,9 @@ fn six_machines_share_an_input_although_one_is_killed_and_one_sends_wrong_parts(
             sent.load(Ordering::Relaxed) > quarters * bytes / 4
         });
     }
+    let sum = hex::encode(sha256(&[&input]));
     cluster.until("the four honest machines have the input", |_| {
-        fs::read_dir(&done).unwrap().count() >= 4
+        me.run("logs six", "").stdout.matches(&sum).count() >= 4
     });
     let ratio = sent.load(Ordering::Relaxed) as f64 / bytes as f64;
     writeln!(io::stderr(), "The coordinators sent {ratio:.2} times the input.").unwrap();
