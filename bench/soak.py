@@ -6,7 +6,7 @@
 It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, clang with wasi-libc, and the example `lying_coordinator`, which
 `cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a fault. In addition, one
 worker always falsifies verified programs, and one coordinator always lies to clients and workers. The script prints its figures as JSON,
-and exits with status 1 if one misses its target. The directory keeps the timeline and the logs.
+and exits with status 1 if one misses its target. The directory keeps the timeline, the samples of resources and the logs.
 """
 
 import argparse
@@ -115,6 +115,8 @@ class Soak:
                 with contextlib.suppress(OSError, KeyError):
                     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
                     used = {"memory_kib": int(status["RssAnon"]), "threads": int(status["Threads"]), "files": len(os.listdir(f"/proc/{pid}/fd"))}
+                    with (self.cluster.home / "samples.jsonl").open("a") as samples:
+                        print(json.dumps({"second": round(time.monotonic() - self.begun), "process": name, **used}), file=samples)
                     for resource, amount in used.items():
                         self.samples[name, resource].append((time.monotonic() - self.begun, amount))
 

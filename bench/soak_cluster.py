@@ -14,7 +14,8 @@ from typing import Any
 import waiting
 
 ROOT = Path(__file__).resolve().parents[1]
-COORDINATORS, WORKERS = 4, 6
+COORDINATORS, WORKERS = 4, 8
+DISK_SIZE = "2g"
 # This deadline ends a command that hangs. Faults delay commands by much less.
 COMMAND_TIMEOUT_S = 600
 # Each poll starts a process, so frequent ones would take CPU time from the cluster.
@@ -106,7 +107,7 @@ class Cluster:
     def node(self, name: str, host: int) -> Node:
         node = Node(name, f"{self.name}-{name}", f"{self.prefix}.{host}", self.home / name)
         (node.home / "disk").mkdir(parents=True)
-        call("mount", "-t", "tmpfs", "-o", "size=2g,mode=755", "none", node.home / "disk")
+        call("mount", "-t", "tmpfs", "-o", f"size={DISK_SIZE},mode=755", "none", node.home / "disk")
         self.stack.callback(call, "umount", node.home / "disk")
         node.set_clock(0)
         return node

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 
-from soak_cluster import Cluster, Node, call, until
+from soak_cluster import DISK_SIZE, Cluster, Node, call, until
 
 
 @contextmanager
@@ -74,11 +74,11 @@ def delay(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
 
 @contextmanager
 def full_disk(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
-    filler = node.home / "disk/filler"
-    call("fallocate", "--length", str(max(shutil.disk_usage(filler.parent).free - (32 << 20), 1)), filler)
-    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=4k", "oflag=append", "conv=notrunc"], capture_output=True, check=False)
+    """Shrinks the node's file system to the size of its contents. The kernel refuses that if they have grown meanwhile."""
+    disk = node.home / "disk"
+    until(f"the disk of {node.name} is full", lambda: not subprocess.run(["mount", "-o", f"remount,size={shutil.disk_usage(disk).used}", disk], capture_output=True, check=False).returncode)
     yield
-    filler.unlink()
+    call("mount", "-o", f"remount,size={DISK_SIZE}", disk)
 
 
 @contextmanager

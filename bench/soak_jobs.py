@@ -58,7 +58,7 @@ class Jobs:
         for old, new in [("[192, 64]", "[16]"), ("virtual_workers = 28", "virtual_workers = 4"), ("rounds = 12", "rounds = 3"), ("0.93", "0.5"), ("machines = 3", "machines = 2")]:
             table = table.replace(old, new)
         (self.home / "digits.toml").write_text(table)
-        self.table_model: str | None = None
+        self.table_weights = ""
         # For each buyer with a volume, the turns whose lines are known to be saved.
         self.saved: dict[str, set[str]] = {"volume": set(), "workspace": set()}
         for buyer in self.saved:
@@ -71,7 +71,7 @@ class Jobs:
         self.base_url = json.loads(self.server.stdout.readline())["base_url"]
 
     def array(self, turn: int) -> None:
-        job = self.cluster.run(f"run {RENT} --tasks {TASKS} -- sh -c", f"sleep 2; echo {turn} {{index}}", key="array")
+        job = self.cluster.run(f"run {RENT} --tasks {TASKS} -- sh -c", f"sleep {turn % 10}; echo {turn} {{index}}", key="array")
         expect(outputs(job), [f"{turn} {index}\n" for index in range(TASKS)])
 
     def verified(self, turn: int) -> None:
@@ -101,11 +101,16 @@ class Jobs:
         expect(answers(out), answers(self.home / "answers"))
         shutil.rmtree(out)
 
-    def table(self, _: int) -> None:
-        """The first result is the reference, because every run must give the same bits."""
-        job = self.cluster.run("job submit digits.toml --wait", key="table")
-        self.table_model = self.table_model or job["model"]
-        expect(job["model"], self.table_model)
+    def table(self, turn: int) -> None:
+        """The first result is the reference, because every run must give the same bits. Only the files' headers name the salted data."""
+        job, out = self.cluster.run("job submit digits.toml --wait", key="table")["job"], self.home / f"table-{turn}"
+        self.cluster.run(f"proof make --job {job} {out}", key="table")
+        self.cluster.run(f"proof verify {out}", key="table")
+        model = (out / "model.safetensors").read_bytes()
+        weights = hashlib.sha256(model[8 + int.from_bytes(model[:8], "little") :]).hexdigest()
+        self.table_weights = self.table_weights or weights
+        expect(weights, self.table_weights)
+        shutil.rmtree(out)
 
     def check_volume(self, buyer: str) -> None:
         out = self.home / f"{buyer}-notes"
@@ -114,7 +119,7 @@ class Jobs:
         expect(self.saved[buyer] - {line for path in out.glob("turns") for line in path.read_text().split()}, set())
 
     def volume(self, turn: int) -> None:
-        job = self.cluster.run(f"run {RENT} {BOX} -- sh -c", f"echo {turn} >> /data/turns", key="volume")
+        job = self.cluster.run(f"run {RENT} {BOX} --no-folder -- sh -c", f"echo {turn} >> /data/turns; sleep {turn % 10}", key="volume")
         if not job.get("unsaved_volumes"):
             self.saved["volume"].add(str(turn))
         self.check_volume("volume")
