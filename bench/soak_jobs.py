@@ -58,7 +58,6 @@ class Jobs:
         for old, new in [("[192, 64]", "[16]"), ("virtual_workers = 28", "virtual_workers = 4"), ("rounds = 12", "rounds = 3"), ("0.93", "0.5"), ("machines = 3", "machines = 2")]:
             table = table.replace(old, new)
         (self.home / "digits.toml").write_text(table)
-        self.table_weights = ""
         # For each buyer with a volume, the turns whose lines are known to be saved.
         self.saved: dict[str, set[str]] = {"volume": set(), "workspace": set()}
         for buyer in self.saved:
@@ -102,14 +101,10 @@ class Jobs:
         shutil.rmtree(out)
 
     def table(self, turn: int) -> None:
-        """The first result is the reference, because every run must give the same bits. Only the files' headers name the salted data."""
+        """The beacon seeds each job, so there is no reference, and the whole proof is recomputed instead."""
         job, out = self.cluster.run("job submit digits.toml --wait", key="table")["job"], self.home / f"table-{turn}"
         self.cluster.run(f"proof make --job {job} {out}", key="table")
-        self.cluster.run(f"proof verify {out}", key="table")
-        model = (out / "model.safetensors").read_bytes()
-        weights = hashlib.sha256(model[8 + int.from_bytes(model[:8], "little") :]).hexdigest()
-        self.table_weights = self.table_weights or weights
-        expect(weights, self.table_weights)
+        expect(self.cluster.run(f"proof verify --all {out}", key="table")["holds"], True)
         shutil.rmtree(out)
 
     def check_volume(self, buyer: str) -> None:

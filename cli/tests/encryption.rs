@@ -240,6 +240,31 @@ fn the_key_reaches_later_machines_readers_and_a_rotated_key() {
 }
 
 #[test]
+fn a_recurring_job_asks_for_the_key_of_a_later_machine_and_passes_it_to_its_runs() {
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let me = Person::new(&cluster, "me");
+    add_machine(&me, &mut cluster, "", OWN);
+    me.write("job.toml", "name = 'r'\ncommand = ['true']\ntrust = ['self']\nevery = '* * * * *'\n[resources]\nlate = 1\n");
+    let recurring = me.json("job submit job.toml", "")["job"].as_str().unwrap().to_owned();
+    let runs = |state: &str| {
+        let jobs = me.json("job list", "");
+        Vec::from_iter(
+            jobs.as_array()
+                .unwrap()
+                .iter()
+                .filter(|job| job["state"] == state)
+                .map(|job| job["job"].as_str().unwrap().to_owned()),
+        )
+    };
+    cluster.until("the first run waits", |_| !runs("waiting").is_empty());
+    add_machine(&me, &mut cluster, "", &format!("{OWN}resources = 'late=1'\n"));
+    let status = me.stdout_of("job status", &runs("waiting")[0]);
+    assert!(status.contains("`job grant`"), "{status}");
+    assert_eq!(me.json("job grant", &recurring)["machines"], 1);
+    cluster.until("that run and the next one have completed", |_| runs("completed").len() >= 2);
+}
+
+#[test]
 fn only_trusted_owners_run_and_verify_an_encrypted_job() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let [buyer, first, second, stranger] =

@@ -214,7 +214,10 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
         verification: Some(v1::VerificationTerms {
             share_e6: 0,
             at_once,
-            verifier_wait_s: VERIFIER_WAIT_S,
+            verifier_wait_s: match &terms.encryption {
+                Some(encryption) if !encryption.allows_checks() => 0,
+                _ => VERIFIER_WAIT_S,
+            },
         }),
         query: terms.query.clone().filter(|_| terms.uses_own_machines).unwrap_or_default(),
         verifier_query: match terms.worker_condition {

@@ -428,10 +428,12 @@ impl Plan {
         }
         if !is_rented {
             let cost = if self.listed_price.is_some() { "only the royalty" } else { "nothing" };
+            let results = if answers { "answers" } else { "steps" };
             lines.push((
                 "Cost",
-                format!("{cost}, and answers are not checked, since no machine is rented"),
+                format!("{cost}, and {results} are not checked, since no machine is rented"),
             ));
+            lines.extend(self.readers.clone().map(|readers| ("Readers", readers)));
             return lines;
         }
         let price_per_hour = self.rentals().iter().map(|(_, price)| price).sum();

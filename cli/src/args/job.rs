@@ -186,7 +186,7 @@ pub(crate) enum JobCommand {
 #[command(group(ArgGroup::new("rents").multiple(true)), group(ArgGroup::new("limit")))]
 #[command(group(ArgGroup::new("program").multiple(true).args(["command", "image"])))]
 pub(crate) struct RunArgs {
-    /// Name of the job, visible to everyone; by default the program's name.
+    /// Name of the job, visible to everyone; by default the program's name, or `job` with --trust.
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) name: Option<String>,
     /// Number of tasks. Each task gets an index, counted from 0, as {index} in the arguments and as
@@ -218,7 +218,7 @@ pub(crate) struct RunArgs {
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) public: bool,
     /// Encrypt the job so that the coordinators cannot read it, and use only the machines of these owners:
-    /// `self`, full account ids or public keys, separated by commas.
+    /// `self`, full account ids or public keys, separated by commas. `none` overrides the context's default.
     #[arg(long, value_name = "OWNER", value_delimiter = ',', help_heading = TASK_HEADING)]
     pub(crate) trust: Vec<String>,
     /// Start all tasks together or not at all (gang scheduling). Tasks find each other through

@@ -50,7 +50,7 @@ pub(crate) struct RentArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: Vec<String>,
     /// Encrypt the workspace so that the coordinators cannot read it, and use only the machines of these owners:
-    /// `self`, full account ids or public keys, separated by commas.
+    /// `self`, full account ids or public keys, separated by commas. `none` overrides the context's default.
     #[arg(long, value_name = "OWNER", value_delimiter = ',')]
     pub(crate) trust: Vec<String>,
     /// Number of CPU cores.

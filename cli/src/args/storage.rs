@@ -17,8 +17,12 @@ pub(crate) enum VolumeCommand {
         /// Name of the volume, which everybody can see: letters, digits, dots, hyphens and underscores.
         name: String,
         /// Encrypt the volume so that the coordinators cannot read it. Only jobs with --trust can mount it.
+        /// This is the default in a context that encrypts its jobs.
         #[arg(long)]
         encrypted: bool,
+        /// Do not encrypt the volume, although the context encrypts its jobs.
+        #[arg(long, conflicts_with = "encrypted")]
+        unencrypted: bool,
     },
     /// List your volumes, or the files in one of them.
     List {

@@ -67,6 +67,7 @@ fn list(store: &ContextStore, format: Format) -> Result<()> {
             name,
             if is_current { "yes" } else { "" }.to_owned(),
             record.cluster.join(","),
+            record.trust.join(","),
         ]);
     }
     output::show(format, &values.into(), || {
@@ -74,7 +75,7 @@ fn list(store: &ContextStore, format: Format) -> Result<()> {
             return "There are no contexts. `matrixai login ADDRESS#FINGERPRINT` adds one."
                 .to_owned();
         }
-        output::table(&["context", "current", "coordinators"], &rows)
+        output::table(&["context", "current", "coordinators", "encrypts for"], &rows)
     });
     Ok(())
 }

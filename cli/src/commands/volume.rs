@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 pub(crate) async fn run(context: &CliContext, subcommand: VolumeCommand) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     match subcommand {
-        VolumeCommand::Create { name, encrypted } => {
+        VolumeCommand::Create { name, encrypted, unencrypted } => {
+            let encrypted = encrypted || !unencrypted && !context.default_trust.is_empty();
             let id = hex::encode(match encrypted {
                 true => client.create_encrypted_volume(&signer, &name).await?,
                 false => client.create_volume(&signer, &name).await?,

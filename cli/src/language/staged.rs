@@ -88,6 +88,9 @@ pub(super) async fn run(
             "DPO and GRPO need the whole model on each machine, which {subject} does not allow"
         ))),
         Some(_) => Ok(()),
+        None if options.model.is_none() => Err(Error::usage(format!(
+            "{subject} trains only LoRA adapters, which need a --model: --here can train a new model"
+        ))),
         None => {
             Err(Error::usage(format!("{subject} trains only LoRA adapters: remove --method full")))
         }

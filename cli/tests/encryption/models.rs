@@ -286,7 +286,10 @@ fn a_context_encrypts_every_kind_of_job_by_default() {
     me.write("texts.jsonl", &format!("{{\"text\": \"{MARKER}\"}}\n").repeat(8));
     me.write("prompts.txt", MARKER);
     me.write("job.toml", &format!("name = 'file'\ncommand = ['echo', '{MARKER}']\n"));
+    assert!(me.stdout_of("context list", "").contains("self"));
     for command in [
+        "volume create notes",
+        "volume put notes prompts.txt",
         &format!("run -- echo {MARKER}"),
         "job submit job.toml --wait",
         "infer --model model.gguf --input prompts.txt --max-tokens 4 --out answers",

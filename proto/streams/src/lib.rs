@@ -19,5 +19,6 @@ pub use relay::{BYTES_PER_MBIT, Relay, RelayGrant, RelaySettings};
 pub use resumable::{Carrier, ResumableStream, resumable};
 
 /// Log filter directives for the QUIC libraries, which warn about routine events such as a blocked
-/// UDP port.
-pub const QUIET_LIBRARIES: &str = "iroh=error,noq=error,netwatch=error,netlink=error";
+/// UDP port, and log an error whenever a link through a relay is dropped.
+pub const QUIET_LIBRARIES: &str =
+    "iroh=error,iroh::socket::transports::relay=off,noq=error,netwatch=error,netlink=error";

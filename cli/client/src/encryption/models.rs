@@ -146,6 +146,11 @@ impl ModelEncryption {
         )
     }
 
+    /// Returns whether the trusted machines have the two owners that a check needs.
+    pub const fn allows_checks(&self) -> bool {
+        self.counts.0 > 1
+    }
+
     /// Masks the hashes in a training's spec, seals the key, and submits the job.
     pub(crate) async fn submit_training(
         &self,

@@ -99,7 +99,7 @@ impl Client {
         let found = own().find_map(|key| {
             Some((key, sealed.iter().find(|of| of.recipient == key.public_key())?))
         });
-        let (key, sealed) = found.ok_or_else(|| missing(if what == "job" { ": its owner passes on the key with `matrixai job share`. A recovered account has lost the keys from before its recovery" } else { ": a recovered account has lost the keys from before its recovery" }))?;
+        let (key, sealed) = found.ok_or_else(|| missing(if what == "job" { ": another account's job needs its owner's `matrixai job share`, and a recovered account has lost the keys from before its recovery" } else { ": a recovered account has lost the keys from before its recovery" }))?;
         let is_own = own().any(|key| sealed.sender == key.public_key());
         Ok(((Cipher::new(open_secret(sealed, purpose, key)?), is_own), sealed.sender.clone()))
     }

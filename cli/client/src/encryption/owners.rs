@@ -60,6 +60,11 @@ impl FromStr for TrustedOwner {
 
     fn from_str(text: &str) -> Result<Self> {
         let text = text.trim();
+        if text == "none" {
+            return Err(Error::usage(
+                "`none` means no encryption, so it cannot be combined with owners",
+            ));
+        }
         let named = if text == "self" {
             Some(Vec::new())
         } else {
@@ -259,7 +264,7 @@ impl Client {
             .encryption()
             .filter(|_| cipher.has_key())
             .ok_or_else(|| Error::usage("this job is not encrypted, so it has no key"))?;
-        if !JobState::of(&job).is_open() {
+        if JobState::of(&job).is_over() {
             return Err(Error::refused("this job has ended")
                 .with_hint(": `matrixai job retry` gives the key to all current machines")
                 .named("job_closed"));

@@ -63,7 +63,7 @@ impl VerifierQuery {
     /// `no_machines`.
     pub fn refusal(&self) -> Error {
         if self.is_trusted {
-            return Error::refused("no machine could verify this job, because verifiers read its data, and no available machine of a second trusted owner matches its queries").with_hint(": name another owner with --trust").named("no_machines");
+            return Error::refused("no machine could verify this job, because verifiers read its data, and no available machine of a second trusted owner matches its queries").with_hint(": --trust must name two owners other than you, each with a machine on offer").named("no_machines");
         }
         let (option, remedy) = match self.verifiers {
             Some(_) => ("--verifiers", "admit a machine of another owner with `--verifiers QUERY`"),

@@ -297,6 +297,21 @@ impl State {
     }
 
     fn obstacle(&self, row: &ArrayRow, eligibility: &Eligibility) -> Option<String> {
+        let mut text = self.first_obstacle(row, eligibility)?;
+        let lacks_key = |machine: &MachineRow| {
+            self.trusted_owners(row.id).is_some_and(|owners| owners.contains(&machine.owner))
+                && self.abilities(machine.id).contains(Abilities::DECRYPTS)
+                && self.machine_key(row.id, machine.id).is_none()
+        };
+        // Without any allowed machine, the text names this remedy already.
+        if eligibility.allowed > 0 && usable_machines(self, row.owner).any(|(of, _)| lacks_key(of))
+        {
+            text += " A trusted machine that was added later does not count, until `job grant` gives it the job's key.";
+        }
+        Some(text)
+    }
+
+    fn first_obstacle(&self, row: &ArrayRow, eligibility: &Eligibility) -> Option<String> {
         Some(
             match (
                 eligibility.machines,

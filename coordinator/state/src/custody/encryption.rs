@@ -183,6 +183,14 @@ pub(crate) fn grant(
     if holders(state, job).count().saturating_add(new) > KEY_HOLDERS_MAX {
         return Err(refuse("at most 4,096 machines can hold the key of a job"));
     }
+    // A recurring job submits no further run while its last one waits for a machine.
+    let last_run = state.schedule(job).and_then(|schedule| schedule.last);
+    if let Some(run) = last_run.filter(|run| {
+        state.closed_ms(*run).is_none()
+            && holders(state, *run).count().saturating_add(new) <= KEY_HOLDERS_MAX
+    }) {
+        store(state, run, keys.clone());
+    }
     store(state, job, keys);
     Ok(())
 }

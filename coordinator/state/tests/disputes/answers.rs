@@ -155,7 +155,7 @@ fn a_buyer_that_discloses_nothing_pays_for_a_contradicted_answer() {
              see machine rig1 stake=5MAI frozen=no
              see machine m1 stake=5MAI frozen=no",
         );
-        assert!(earned > 0 && world.state.agreement(rental).unwrap().paid >= earned);
+        assert!(!earned.is_zero() && world.state.agreement(rental).unwrap().paid >= earned);
         world.finish();
     }
 }

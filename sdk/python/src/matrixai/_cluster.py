@@ -127,6 +127,8 @@ class Cluster:
     def create_volume(self, name: str, *, encrypted: bool = False) -> Volume:
         """Creates an empty volume, whose name is public. Only jobs with `trust` can mount an encrypted one.
 
+        In a context that encrypts its jobs by default, the volume is always encrypted.
+
         Raises:
             Refused: The account has a volume of this name ("volume_exists").
         """
