@@ -39,6 +39,7 @@ GROWTH_MAX = 0.05
 # Growth means little before the caches have filled, so shorter runs only report it.
 GROWTH_MINUTES_MIN = 120
 TRANSFER = Decimal("0.001")
+SLOW_TRANSFER_S = 3
 
 
 class Soak:
@@ -86,6 +87,7 @@ class Soak:
         for turn in itertools.count(1):
             if self.ended.wait(2):
                 return
+            begun = time.monotonic()
             try:
                 self.cluster.run(f"account transfer {self.payee} {TRANSFER} --memo soak-{turn}", key="payer")
                 self.acknowledged.add(f"soak-{turn}")
@@ -94,6 +96,8 @@ class Soak:
                 # A quorum is always running, so no transfer may fail.
                 self.outcomes["transfer"][error.code] += 1
                 self.violation(f"transfer {turn}: {error}")
+            if (took_s := time.monotonic() - begun) > SLOW_TRANSFER_S:
+                self.note(f"transfer {turn} took {took_s:.1f} s")
 
     def inject_faults(self, nodes: list[Node]) -> None:
         draw = random.Random(f"{self.seed} {nodes[0].name}")

@@ -11,11 +11,22 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from soak_cluster import DISK_SIZE, Cluster, Node, call, until
 
 
+def running_pid(node: Node) -> int:
+    """Waits until a node runs, and returns its process id. That is never 0, which would name this script's process group."""
+    pids: list[int] = []
+
+    def runs() -> int:
+        pids.append(node.pid())
+        return pids[-1]
+
+    until(f"{node.name} runs", runs)
+    return pids[-1]
+
+
 @contextmanager
 def network_of(node: Node) -> Iterator[Callable[[str], object]]:
     """Yields a function that runs a command in a node's network namespace. The open file keeps that alive if the node exits."""
-    until(f"{node.name} runs", node.pid)
-    with open(f"/proc/{node.pid()}/ns/net") as namespace:
+    with open(f"/proc/{running_pid(node)}/ns/net") as namespace:
         yield lambda line: call("nsenter", f"--net=/proc/{os.getpid()}/fd/{namespace.fileno()}", "sh", "-ec", line)
 
 
@@ -30,8 +41,7 @@ def dropping(node: Node, incoming: str, outgoing: str) -> Iterator[None]:
 
 @contextmanager
 def kill(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
-    until(f"{node.name} runs", node.pid)
-    os.kill(node.pid(), signal.SIGKILL)
+    os.kill(running_pid(node), signal.SIGKILL)
     yield
 
 
@@ -44,10 +54,11 @@ def outage(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
 
 @contextmanager
 def pause(_: Cluster, node: Node, __: random.Random) -> Iterator[None]:
-    until(f"{node.name} runs", node.pid)
-    call("docker", "pause", node.container)
+    # Unlike `docker pause`, a signal cannot fail because of a process that the node is just starting.
+    pid = running_pid(node)
+    os.kill(pid, signal.SIGSTOP)
     yield
-    call("docker", "unpause", node.container)
+    os.kill(pid, signal.SIGCONT)
 
 
 def isolation(_: Cluster, node: Node, __: random.Random) -> AbstractContextManager[None]:

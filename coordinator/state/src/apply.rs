@@ -289,7 +289,8 @@ impl State {
                     .iter()
                     .flat_map(|row| &row.members)
                     .for_each(|member| ctx.notify_machine(member.machine));
-                ctx.schedule_array(job);
+                let last_run = self.schedule(job).and_then(|schedule| schedule.last);
+                ctx.schedule_array(last_run.unwrap_or(job));
                 Outcome::DONE
             }
             Command::Key(KeyCommand::ConfirmMachine(id)) => {

@@ -25,6 +25,7 @@ pub fn with_runtime<T>(threads: usize, serve: impl FnOnce(Arc<Runtime>) -> T) ->
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use std::sync::mpsc;

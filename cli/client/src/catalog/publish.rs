@@ -73,6 +73,11 @@ impl Publication {
         if client.listing(&id, &[]).await.is_ok() {
             return Err(refused(Refusal::ListingExists));
         }
+        let training = match terms.training.is_empty() {
+            true => None,
+            false => Some(client.job(&terms.training).await?),
+        };
+        training.iter().try_for_each(verdict::check_unencrypted)?;
         let mut hosts = None;
         if terms.by_use {
             let (query, count) = hosts::resolve(client, &terms.hosts).await?;
@@ -106,8 +111,7 @@ impl Publication {
         if let (Contents::Model(source), true) = (&contents, terms.allows_training) {
             check_trainable(&source.describe(1))?;
         }
-        if !terms.training.is_empty() {
-            let job = client.job(&terms.training).await?;
+        if let Some(job) = training {
             verdict::check_weights(&job, &path)?;
             if let Contents::Model(source) = &contents {
                 verdict::check_model(&job, &source.describe(1))?;

@@ -71,14 +71,19 @@ pub(super) fn check_model(job: &v1::Job, model: &v1::InferenceModel) -> Result<(
     if has_base && has_shape { Ok(()) } else { Err(mismatch()) }
 }
 
+/// Refuses the verdict of an encrypted training.
+pub(super) fn check_unencrypted(job: &v1::Job) -> Result<()> {
+    if job.encryption().is_none() {
+        return Ok(());
+    }
+    Err(Error::usage(
+        "the training was encrypted, so its record has only masked hashes, which no buyer could compare with the model",
+    )
+    .with_hint(": publish the model without --with-verdict"))
+}
+
 /// Checks that the weights in a model's directory are a training job's last checkpoint.
 pub(super) fn check_weights(job: &v1::Job, directory: &Path) -> Result<()> {
-    if job.encryption().is_some() {
-        return Err(Error::usage(
-            "the training was encrypted, so its record has only masked hashes, which no buyer could compare with the model",
-        )
-        .with_hint(": publish the model without --with-verdict"));
-    }
     let mut files = [ADAPTER_WEIGHTS, WEIGHTS]
         .map(|name| directory.join(name))
         .into_iter()
