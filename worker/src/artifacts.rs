@@ -393,12 +393,14 @@ impl Artifacts {
     /// Caches an artifact locally and stores it with a quorum of coordinators. Returns once they
     /// have it on disk.
     pub(crate) async fn put(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        self.keep(hash, Arc::clone(&bytes)).await?;
+        // The local copy only saves a later download, so a full disk must not cost finished work.
+        if let Err(error) = self.keep(hash, Arc::clone(&bytes)).await {
+            tracing::debug!(%error, "could not cache a result");
+        }
         self.send(hash, bytes).await
     }
 
-    /// Stores an artifact with a quorum without caching it locally, which also works when the disk
-    /// is full.
+    /// Stores an artifact with a quorum without caching it locally.
     pub(crate) async fn send(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
         self.send_for(hash, bytes, None).await
     }

@@ -151,7 +151,9 @@ impl Cache {
             File::create(temp)?.write_all(bytes)?;
             fs::rename(temp, &path)
         };
-        write(&temp).map_err(IdentityError::io("write", &path))?;
+        write(&temp)
+            .inspect_err(|_| drop(fs::remove_file(&temp)))
+            .map_err(IdentityError::io("write", &path))?;
         self.record_access(*name, bytes.len() as u64);
         self.evict(Some(name))
     }

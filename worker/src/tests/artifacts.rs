@@ -100,3 +100,16 @@ fn an_interrupted_upload_resumes() {
         assert_eq!(*fake.store.offsets.lock().unwrap(), [0, 512 << 10, 0]);
     });
 }
+
+#[test]
+fn a_result_is_stored_although_it_cannot_be_cached() {
+    run_test(async {
+        let data = tempfile::tempdir().unwrap();
+        let fake = FakeCoordinator::start(&Arc::default()).await;
+        let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
+        let (cache, hash) = (data.path().join("artifacts"), sha256(&[b"result"]));
+        std::fs::remove_dir_all(&cache).and_then(|()| std::fs::write(&cache, "")).unwrap();
+        artifacts.put(&hash, b"result"[..].into()).await.unwrap();
+        assert!(fake.store.has(&hash) && artifacts.cached(&hash).await.is_none());
+    });
+}
