@@ -158,16 +158,16 @@ class Soak:
         except CommandError as error:
             self.violation(str(error))
         sides = [dispute[side] for dispute in run("dispute list", key="payer") for side in ("defender", "challenger")]
-        convicted = {side["machine"] for side in sides if side and side["convicted"]}
+        convicted = {side["machine"] for side in sides if side and side["convicted"]} | set(self.jobs.rejected)
         for node in self.cluster.workers[:-1]:
             if node.machine in convicted or run("machine list", key=node.name)[0]["status"] in ("suspended", "revoked"):
-                self.violation(f"{node.name} is honest, but was convicted or suspended")
+                self.violation(f"{node.name} is honest, but was convicted, outvoted or suspended")
 
     def check_lies(self) -> dict[str, Any]:
         lies: dict[str, Any] = json.loads(self.cluster.front.communicate()[0])
         if not lies["connections"] or lies["ran_invented_task"] or lies["entered_shell"]:
             self.violation(f"the lying coordinator reports {lies}")
-        return lies
+        return lies | {"jobs_that_caught_the_lying_worker": self.jobs.rejected[self.cluster.liar.machine]}
 
     def growth(self, minutes: float) -> dict[str, Any]:
         """Compares each resource's median in the last sixth of the run with that in the sixth before its middle."""

@@ -5,6 +5,7 @@ import json
 import shutil
 import urllib.error
 import urllib.request
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -58,6 +59,8 @@ class Jobs:
         for old, new in [("[192, 64]", "[16]"), ("virtual_workers = 28", "virtual_workers = 4"), ("rounds = 12", "rounds = 3"), ("0.93", "0.5"), ("machines = 3", "machines = 2")]:
             table = table.replace(old, new)
         (self.home / "digits.toml").write_text(table)
+        # For each machine, the number of verified jobs that have discarded its results.
+        self.rejected: Counter[str] = Counter()
         # For each buyer with a volume, the turns whose lines are known to be saved.
         self.saved: dict[str, set[str]] = {"volume": set(), "workspace": set()}
         for buyer in self.saved:
@@ -75,6 +78,7 @@ class Jobs:
 
     def verified(self, turn: int) -> None:
         job = self.cluster.run(f"run {RENT} --verify 100% --require-check --tasks {TASKS} -- sh -c", f"echo {turn} {{index}} | sha1sum", key="verified")
+        self.rejected.update(job["verification"]["rejected"])
         expect(outputs(job), [hashlib.sha1(f"{turn} {index}\n".encode()).hexdigest() + "  -\n" for index in range(TASKS)])
 
     def wasm(self, turn: int) -> None:
