@@ -86,7 +86,7 @@ def test_a_training_and_a_batch_are_encrypted_for_the_buyers_own_machine(
 ) -> None:
     chats, marker = [{"prompt": "sky", "completion": "grey"}] * 4, "MarkerOfAnEncryptedPrompt"
     options: Any = {"steps": 2, "batch": 2, "validation_fraction": 0, "seed": 1}
-    here = cluster.train(model, chats, tmp_path / "here", here=True, **options)
+    here = cluster.train(model, chats, tmp_path / "here", here=True, sync="step", **options)
     assert adapter(cluster.train(model, chats, tmp_path / "own", trust=["self"], **options)) == adapter(here)
     batch = cluster.infer(model, ["sky", marker], tmp_path / "answers", max_tokens=8, trust=["self"])
     assert batch.results()[0].text == "blue" and batch.jobs
