@@ -107,8 +107,9 @@ fn a_result_is_stored_although_it_cannot_be_cached() {
         let data = tempfile::tempdir().unwrap();
         let fake = FakeCoordinator::start(&Arc::default()).await;
         let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
-        let (cache, hash) = (data.path().join("artifacts"), sha256(&[b"result"]));
-        std::fs::remove_dir_all(&cache).and_then(|()| std::fs::write(&cache, "")).unwrap();
+        let hash = sha256(&[b"result"]);
+        // A file takes the place of the directory in which the copy would be cached.
+        std::fs::write(data.path().join(hex::encode(&hash[..1])), "").unwrap();
         artifacts.put(&hash, b"result"[..].into()).await.unwrap();
         assert!(fake.store.has(&hash) && artifacts.cached(&hash).await.is_none());
     });
