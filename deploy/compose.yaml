@@ -4,7 +4,7 @@
 
 x-matrixai: &matrixai
   image: ${MATRIXAI_IMAGE:-localhost/matrixai:latest}
-  # A process whose peers have stopped first can need more than the default of 10 s to exit.
+  # A process finishes its open work before it exits, which can take more than the default of 10 s on a busy host.
   stop_grace_period: 1m
   read_only: true
   tmpfs: [/tmp]
