@@ -77,7 +77,8 @@ class Jobs:
         expect(outputs(job), [f"{turn} {index}\n" for index in range(TASKS)])
 
     def verified(self, turn: int) -> None:
-        job = self.cluster.run(f"run {RENT} --verify 100% --require-check --tasks {TASKS} -- sh -c", f"echo {turn} {{index}} | sha1sum", key="verified")
+        """Without the full path, BusyBox's shell would run its own applet instead of the liar's program."""
+        job = self.cluster.run(f"run {RENT} --verify 100% --require-check --tasks {TASKS} -- sh -c", f"echo {turn} {{index}} | /usr/bin/sha1sum", key="verified")
         self.rejected.update(job["verification"]["rejected"])
         expect(outputs(job), [hashlib.sha1(f"{turn} {index}\n".encode()).hexdigest() + "  -\n" for index in range(TASKS)])
 
