@@ -2,7 +2,7 @@
 //! offers.
 
 use super::offers::{self, IMAGE_HINT, RENTAL_S_MIN};
-use crate::{Client, Error, Result, ask, money::units};
+use crate::{Client, Error, Result, ask, market::Offers, money::units};
 use matrixai_proto::v1;
 use matrixai_protocol::money::rent_within_budget;
 
@@ -80,12 +80,10 @@ pub(super) async fn fit_order_to_budget(
         ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
     let per_machine = budget_per_machine(units(&order.total_limit), order.machines, fee_bp);
     let max_price = per_machine.saturating_mul(HOUR_S) / u128::from(RENTAL_S_MIN);
-    let limit = offers::price_up_to(max_price.min(offers::price_limit(order)));
+    let max_price = max_price.min(offers::price_limit(order));
+    let limit = offers::price_up_to(max_price);
     let found = offers::search(client, buyer, order, &[&order.query, &limit]).await?;
-    let offers: Vec<v1::Offer> = found.machines.into_iter().map(|of| of.offer).collect();
-    if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s)
-    {
-        (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
+    if fit(order, found, per_machine, max_price).is_ok() {
         return Ok(Ok(()));
     }
     if offers::count_matching(client, buyer, order, "").await? == 0 {
@@ -103,7 +101,27 @@ pub(super) async fn fit_order_to_budget(
             }));
         }
     }
-    Ok(Err(MarketShortage::BudgetTooLow))
+    // A machine may have become free since the first search, so only another one can blame the budget.
+    let found = offers::search(client, buyer, order, &[&order.query]).await?;
+    Ok(fit(order, found, per_machine, max_price))
+}
+
+/// Sets an order's price limit and duration for those of the found offers that cost at most `max_price` per hour.
+fn fit(
+    order: &mut v1::PlaceOrder,
+    found: Offers,
+    per_machine: u128,
+    max_price: u128,
+) -> Result<(), MarketShortage> {
+    if found.machines.is_empty() {
+        return Err(MarketShortage::NoOffers);
+    }
+    let offers = found.machines.into_iter().map(|of| of.offer);
+    let offers = Vec::from_iter(offers.filter(|of| units(&of.price_per_hour) <= max_price));
+    let (price, duration_s) = terms(&offers, order.machines, per_machine, order.duration_s)
+        .ok_or(MarketShortage::BudgetTooLow)?;
+    (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
+    Ok(())
 }
 
 /// Splits a query at its top-level `&&`. Each entry is the query up to the end of a condition, and
@@ -158,6 +176,7 @@ fn terms(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::market::OfferedMachine;
 
     fn offer(price: u128, duration_min_s: u64, duration_max_s: u64) -> v1::Offer {
         v1::Offer {
@@ -183,6 +202,23 @@ mod tests {
             };
             assert!(held(seconds) <= budget && held(seconds + 2) > budget, "{budget}");
         }
+    }
+
+    #[test]
+    fn the_budget_is_blamed_only_for_offers_that_it_does_not_cover() {
+        let fitted = |prices: &[u128], max_price| {
+            let offered = |price: &u128| OfferedMachine {
+                offer: offer(*price, 1, 600),
+                ..Default::default()
+            };
+            let machines = prices.iter().map(offered).collect();
+            let mut order = v1::PlaceOrder { machines: 2, duration_s: 600, ..Default::default() };
+            let found = Offers { machines, total: prices.len() as u32, is_complete: true };
+            fit(&mut order, found, 10_000, max_price).map(|()| order.price_limit)
+        };
+        assert_eq!(fitted(&[], 3_600), Err(MarketShortage::NoOffers));
+        assert_eq!(fitted(&[3_601], 3_600), Err(MarketShortage::BudgetTooLow));
+        assert_eq!(fitted(&[3_601, 1_800], 3_600), Ok("1800".to_owned()));
     }
 
     #[test]
