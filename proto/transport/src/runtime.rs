@@ -5,6 +5,9 @@ use tokio::runtime::{Builder, Runtime};
 
 /// The time that blocking calls get to finish after the process has stopped serving.
 const BLOCKING_GRACE: Duration = Duration::from_secs(2);
+/// The time after which an idle thread for blocking calls ends. The pool wakes its threads in turn, so with Tokio's
+/// default of 10 s, a few calls per second keep all threads of the largest burst alive, each with its own heap.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(250);
 
 /// Calls `serve` with a runtime of this many threads, and then shuts the runtime down.
 ///
@@ -15,8 +18,8 @@ const BLOCKING_GRACE: Duration = Duration::from_secs(2);
 /// Fails if the system refuses the runtime's threads or descriptors.
 pub fn with_runtime<T>(threads: usize, serve: impl FnOnce(Arc<Runtime>) -> T) -> io::Result<T> {
     let mut builder = Builder::new_multi_thread();
-    let runtime =
-        Arc::new(builder.worker_threads(threads).thread_name("runtime").enable_all().build()?);
+    builder.worker_threads(threads).thread_name("runtime").thread_keep_alive(IDLE_THREAD_LIFETIME);
+    let runtime = Arc::new(builder.enable_all().build()?);
     let result = serve(Arc::clone(&runtime));
     if let Some(runtime) = Arc::into_inner(runtime) {
         runtime.shutdown_timeout(BLOCKING_GRACE);
