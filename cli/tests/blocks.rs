@@ -2,39 +2,96 @@
 //! them, and a receipt is verified after the cluster has stopped.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{COORDINATOR, Cluster, Process, minor};
+use crate::harness::{
+    COORDINATOR, Cluster, Process, interposer, lazy_channel, minor,
+    person::Person,
+    prometheus::{self, Prometheus},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use matrixai_proto::{envelope::Signer, v1};
+use futures::StreamExt as _;
+use matrixai_proto::{
+    envelope::{COMMANDS, Signer},
+    v1::{self, command::Kind, worker_message::Kind as Said},
+};
 use matrixai_protocol::blocks::{self, BlockHeader};
 use prost::Message as _;
 use serde_json::{Value, json};
-use std::fs;
+use std::{fs, path::Path};
+use tokio::runtime::Runtime;
 
-/// Makes the first writer in a file of statements sign a different root, using the key in its
-/// worker's directory.
-fn with_forged_statement(cluster: &Cluster, file: &Value) -> Value {
-    let mut block =
-        v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice())
-            .unwrap();
-    let statement = &mut block.statements[0];
-    let number = cluster
-        .workers
-        .iter()
-        .position(|of| of.text("machine_key") == hex::encode(&statement.key))
-        .unwrap();
-    let seed = fs::read_to_string(
-        cluster.home.path().join(format!("worker-{}/data/machine.key", number + 1)),
-    )
-    .unwrap();
-    let signer = Signer::from_seed(hex::FromHex::from_hex(seed.trim()).unwrap()).unwrap();
+/// Makes a writer sign a different root, with the key in its worker's directory below `home`, which is returned.
+fn forge(home: &Path, cluster_id: &[u8; 32], statement: &mut v1::WriteBlock) -> Signer {
+    let signer_of = |number| {
+        let seed =
+            fs::read_to_string(home.join(format!("worker-{number}/data/machine.key"))).unwrap();
+        Signer::from_seed(hex::FromHex::from_hex(seed.trim()).unwrap()).unwrap()
+    };
+    let signer = (1..).map(signer_of).find(|of| statement.key == of.public_key()).unwrap();
     let header =
         BlockHeader { root: [7; 32], ..statement.header.as_ref().unwrap().try_into().unwrap() };
     let checked = statement.checked.as_slice().try_into().unwrap();
     statement.signature = signer
-        .sign_raw(&blocks::statement(&header.hash(&cluster.id()), &statement.ticket, checked))
+        .sign_raw(&blocks::statement(&header.hash(cluster_id), &statement.ticket, checked))
         .to_vec();
     statement.header = Some((&header).into());
+    signer
+}
+
+/// Forges the first statement in a block's file.
+fn with_forged_statement(cluster: &Cluster, file: &Value) -> Value {
+    let mut block =
+        v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice())
+            .unwrap();
+    forge(cluster.home.path(), &cluster.id(), &mut block.statements[0]);
     json!({ "genesis": file["genesis"], "block": STANDARD.encode(block.encode_to_vec()) })
+}
+
+/// Forges the statements in a worker's message to its coordinator.
+fn with_forged_reports(home: &Path, cluster_id: [u8; 32], bytes: &[u8]) -> Vec<u8> {
+    let mut message = v1::WorkerMessage::decode(bytes).unwrap();
+    if let Some(Said::Envelope(envelope)) = &mut message.kind {
+        let mut batch = v1::Batch::decode(&*envelope.payload).unwrap();
+        let signers = batch.commands.iter_mut().filter_map(|command| match &mut command.kind {
+            Some(Kind::WriteBlock(statement)) => Some(forge(home, &cluster_id, statement)),
+            _ => None,
+        });
+        if let Some(signer) = signers.last() {
+            let nonce = envelope.command_id[..].try_into().unwrap();
+            *envelope = signer.seal(
+                cluster_id,
+                COMMANDS,
+                nonce,
+                envelope.expires_ms,
+                batch.encode_to_vec(),
+            );
+        }
+    }
+    message.encode_to_vec()
+}
+
+#[test]
+fn writers_that_sign_false_roots_fire_alerts() {
+    if prometheus::is_missing() {
+        return;
+    }
+    let (mut cluster, runtime) = (Cluster::bootstrap(), Runtime::new().unwrap());
+    let (home, id) = (cluster.home.path().to_owned(), cluster.id());
+    let leader = runtime.block_on(async { lazy_channel(&cluster.addresses()[cluster.leader()]) });
+    let forger = interposer::serve(&runtime, "127.0.0.1:0", move |path, mut requests| {
+        if path.ends_with(".Agent/Session") {
+            let home = home.clone();
+            requests = requests
+                .map(|all| all.map(move |bytes| with_forged_reports(&home, id, &bytes)).boxed());
+        }
+        interposer::forward(leader.clone(), path, requests)
+    });
+    for owner in ["first", "second"] {
+        Person::new(&cluster, owner).add_worker_joining(&mut cluster, &forger, "cpu_limit = 0.25");
+    }
+    cluster.measure_workers();
+    Prometheus::of(&cluster).expect(&["BlockDisputed", "BlocksMissed"], || {
+        cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"])
+    });
 }
 
 #[test]

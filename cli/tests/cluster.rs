@@ -2,6 +2,7 @@
 //! concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
 
 mod addresses;
+mod alerts;
 mod arrays;
 mod auditing;
 mod batches;

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod accomplice;
+mod alerts;
 
 use crate::{
     cheating::status,

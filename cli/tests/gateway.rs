@@ -2,8 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    harness::{Cluster, PROGRAM, https, minor, person::Person, until},
-    inference::{chat, market, random_model},
+    harness::{
+        Cluster, PROGRAM, https, minor,
+        person::Person,
+        prometheus::{self, Prometheus},
+        until,
+    },
+    inference::{chat, market, random_model, swap_model, worker_of},
     language_models::buyer,
     serving::Server,
 };
@@ -362,4 +367,30 @@ fn models_that_want_the_same_offer_each_get_a_machine() {
         models.as_array().unwrap().iter().map(|of| minor(&of["committed_today"])).sum();
     assert_eq!(recorded, before - funds(), "{models}");
     cluster.assert_conserved();
+}
+
+#[test]
+fn a_contradicted_answer_fires_an_alert() {
+    if prometheus::is_missing() {
+        return;
+    }
+    let cluster = market(&["0.2"; 2], 2);
+    let site = Site::on(&cluster);
+    site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
+    let (key, server) = (site.key("add admin --admin"), site.start());
+    let (_, response) = server.request(CHAT, Some(&key), &chat(0));
+    let route = format!("receipts/{}", response["id"].as_str().unwrap());
+    let receipt = server.request(&route, Some(&key), &Value::Null).1;
+    let liar =
+        worker_of(&cluster, receipt["sequences"][0]["stages"][0]["machine"].as_str().unwrap());
+    let prometheus = Prometheus::watch("gateway", &[server.address().to_owned()], Some(&key));
+    prometheus.expect(&["GatewayAnswerContradicted"], || {
+        swap_model(&cluster, liar);
+        // The gateway samples one answer in 20, and collects 64 samples before it rents a verifier.
+        let short = json!({ "model": "m", "prompt": "a", "max_tokens": 2, "temperature": 0 });
+        until("a false answer has been checked", || {
+            (0..100).for_each(|_| drop(server.request("completions", Some(&key), &short)));
+            prometheus.is_firing("GatewayAnswerContradicted")
+        });
+    });
 }

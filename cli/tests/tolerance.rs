@@ -9,7 +9,11 @@ mod load;
 
 use crate::harness::interposer;
 use crate::harness::{
-    Cluster, PROGRAM, Process, client::Client, images, minor, needs, person::Person,
+    Cluster, PROGRAM, Process,
+    client::Client,
+    images, minor, needs,
+    person::Person,
+    prometheus::{self, Prometheus},
 };
 use front::Front;
 use leader::{LIAR, Liar, Lie};
@@ -158,6 +162,25 @@ fn a_lying_leader_is_deposed_or_convicted_and_the_runbook_recovers_from_it() {
     assert_eq!(cluster.status(0)["tolerates"], 0);
     cluster.roots_equal_after(cluster.roots_equal_after(0));
     cluster.assert_conserved();
+}
+
+#[test]
+fn an_equivocation_fires_an_alert() {
+    if prometheus::is_missing() {
+        return;
+    }
+    let mut cluster = Cluster::bootstrap_four("1");
+    let (addresses, data) =
+        (cluster.addresses(), cluster.home.path().join(format!("coordinator-{LIAR}/data")));
+    drop(cluster.coordinators.pop());
+    let (genesis, key) = (fs::read(data.join("genesis")).unwrap(), seed(&data.join("node.key")));
+    // The others must forget how much of the log the liar's predecessor had.
+    restart_all(&mut cluster);
+    Prometheus::of(&cluster).expect(&["CoordinatorLied"], || {
+        let liar = Liar::start(&genesis, key, &addresses, Lie::Equivocates);
+        let_lead(&cluster, &liar);
+        liar
+    });
 }
 
 /// Starts a worker and a client that both turn to a lying coordinator first.

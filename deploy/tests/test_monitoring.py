@@ -1,4 +1,7 @@
-"""Checks the dashboards and alerts against a real Prometheus that scrapes the compose network, and injects the alerts' faults."""
+"""Checks the dashboards and alerts against a real Prometheus that scrapes the compose network, and injects the alerts' faults.
+
+The alerts that need a dishonest party or faulty hardware are tested in cli/tests.
+"""
 
 import json
 import os

@@ -14,6 +14,7 @@ pub mod needs;
 pub mod person;
 pub mod player;
 mod process;
+pub mod prometheus;
 mod tolerant;
 pub mod trainings;
 pub mod tunnel;

@@ -1,7 +1,7 @@
 //! Volumes in real containers.
 
 use super::{OWN, noise};
-use crate::harness::{Cluster, images, needs, person::Person};
+use crate::harness::{Cluster, images, needs, person::Person, prometheus::Prometheus};
 use serde_json::json;
 use std::fs;
 
@@ -74,7 +74,7 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
 
 #[test]
 fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
-    if needs::lacks_containers(&[]) {
+    if needs::lacks_containers(&["prometheus"]) {
         return;
     }
     let mut cluster =
@@ -95,7 +95,9 @@ fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
     };
     let (said, unsaved) = stop_after(&mut cluster, "echo kept > /data/small");
     assert!(!said.contains("lost") && unsaved.is_null(), "{said}");
-    let (said, unsaved) = stop_after(&mut cluster, "head -c 40000000 /dev/urandom > /data/large");
+    let (said, unsaved) = Prometheus::of(&cluster).expect(&["VolumeSaveLost"], || {
+        stop_after(&mut cluster, "head -c 40000000 /dev/urandom > /data/large")
+    });
     assert!(
         said.contains("the final save of the volume home") && unsaved == json!(["home"]),
         "{said}"
