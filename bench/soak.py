@@ -3,10 +3,11 @@
 
     sudo python3 bench/soak.py MATRIXAI [--minutes 120] [--seed 1] [--out DIRECTORY]
 
-It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, clang with wasi-libc, and the example `lying_coordinator`, which
-`cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a fault. In addition, one
-worker always falsifies verified programs, and one coordinator always lies to clients and workers. The script prints its figures as JSON,
-and exits with status 1 if one misses its target. The directory keeps the timeline, the samples of resources and the logs.
+It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, Prometheus, clang with wasi-libc, and the example
+`lying_coordinator`, which `cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a
+fault. In addition, one coordinator always lies to clients and workers, and one worker falsifies verified programs and WASI tasks. That
+worker returns under a new account after each conviction. The script prints its figures as JSON, and exits with status 1 if one misses its
+target. The directory keeps the timeline, the samples of resources, the metrics and the logs.
 """
 
 import argparse
@@ -28,23 +29,26 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+from soak_alerts import FORBIDDEN, Alerts
 from soak_cluster import Cluster, CommandError, Node, call, until
-from soak_faults import FAULTS
+from soak_faults import FAULTS, RESTARTING
 from soak_jobs import Jobs, WrongResult
 
 # Faults and competing buyers can cause these failures. Any other one needs an explanation.
-EXPECTED_FAILURES = {"no_machines", "unchecked", "expired", "machines_failed", "rent_ended", "task_ended", "no_stream", "http 503"}
+EXPECTED_FAILURES = {"no_machines", "unchecked", "not_reproducible", "expired", "machines_failed", "rent_ended", "task_ended", "no_stream", "http 503"}
 FAULT_S, CALM_S = (5, 30), (5, 20)
 GROWTH_MAX = 0.05
-# Growth means little before the caches have filled, so shorter runs only report it.
-GROWTH_MINUTES_MIN = 120
+# A shorter run only reports growth, because the caches are still filling, and it may end before a job meets the lying worker.
+FULL_MINUTES = 120
+# The interval at which a convicted liar returns.
+LIAR_RETURN_S = 120
 TRANSFER = Decimal("0.001")
 SLOW_TRANSFER_S = 3
 
 
 class Soak:
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        self.cluster, self.seed, self.jobs = cluster, seed, Jobs(cluster)
+        self.cluster, self.seed, self.jobs, self.alerts = cluster, seed, Jobs(cluster), Alerts(cluster)
         self.ended, self.begun = threading.Event(), time.monotonic()
         self.outcomes: dict[str, Counter[str]] = defaultdict(Counter)
         self.faults: Counter[str] = Counter()
@@ -55,8 +59,9 @@ class Soak:
         cluster.run("account new", key="payer")
         cluster.run("faucet 100", key="payer")
         self.payee = cluster.run("account new", key="payee")["account"]
-        # These two are never restarted, so that their growth can be measured.
-        self.long_lived = [cluster.coordinators[0], cluster.workers[0]]
+        # These nodes are never restarted, because a restart would hide their growth.
+        self.long_lived = cluster.coordinators[:2] + cluster.honest[:3]
+        self.convicted_liars: set[str] = set()
 
     def note(self, text: str) -> None:
         with (self.cluster.home / "timeline.txt").open("a") as timeline:
@@ -105,17 +110,33 @@ class Soak:
             for fault in draw.sample(FAULTS, len(FAULTS)):
                 if self.ended.wait(draw.uniform(*CALM_S)):
                     return
-                restarts = fault.__name__ in ("kill", "outage")
-                node = draw.choice([of for of in nodes if not (restarts and of in self.long_lived)])
+                node = draw.choice([of for of in nodes if not (fault in RESTARTING and of in self.long_lived)])
                 self.note(f"{fault.__name__} of {node.name} begins")
                 with fault(self.cluster, node, draw):
                     self.ended.wait(draw.uniform(*FAULT_S))
                 self.note(f"{fault.__name__} of {node.name} ends")
                 self.faults[fault.__name__] += 1
 
+    def is_convicted(self, node: Node) -> bool:
+        disputes = self.cluster.run(f"dispute list --machine {node.machine}", key="payer")
+        sides = [dispute[side] for dispute in disputes for side in ("defender", "challenger")]
+        return any(side and side["convicted"] and side["machine"] == node.machine for side in sides)
+
+    def replace_convicted_liars(self) -> None:
+        liar = self.cluster.liar
+        while not self.ended.wait(LIAR_RETURN_S):
+            try:
+                if self.is_convicted(liar):
+                    self.convicted_liars.add(liar.machine)
+                    self.note(f"the convicted machine {liar.machine} returns under a new account")
+                    self.cluster.replace_liar()
+            except CommandError as error:
+                self.violation(f"replacing the liar: {error}")
+
     def sample_processes(self) -> None:
+        processes = [(node.name, node.pid()) for node in self.long_lived] + [("gateway", self.jobs.server.pid)]
         while not self.ended.wait(10):
-            for name, pid in [(node.name, node.pid()) for node in self.long_lived] + [("gateway", self.jobs.server.pid)]:
+            for name, pid in processes:
                 with contextlib.suppress(OSError, KeyError):
                     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
                     used = {"memory_kib": int(status["RssAnon"]), "threads": int(status["Threads"]), "files": len(os.listdir(f"/proc/{pid}/fd"))}
@@ -125,10 +146,10 @@ class Soak:
                         self.samples[name, resource].append((time.monotonic() - self.begun, amount))
 
     def run(self, minutes: float) -> None:
-        with ThreadPoolExecutor(len(self.jobs.kinds) + 4) as pool:
+        with ThreadPoolExecutor(len(self.jobs.kinds) + 5) as pool:
             work = [pool.submit(self.submit_jobs, kind) for kind in self.jobs.kinds]
-            work += [pool.submit(self.inject_faults, nodes) for nodes in (self.cluster.coordinators, self.cluster.workers[:-1])]
-            work += [pool.submit(self.transfer_money), pool.submit(self.sample_processes)]
+            work += [pool.submit(self.inject_faults, nodes) for nodes in (self.cluster.coordinators, self.cluster.honest)]
+            work += [pool.submit(each) for each in (self.transfer_money, self.replace_convicted_liars, self.sample_processes)]
             for each in work:
                 # Only an error of this script ends one of them early.
                 each.add_done_callback(lambda _: self.ended.set())
@@ -157,25 +178,39 @@ class Soak:
             run("audit --from genesis", key="payer")
         except CommandError as error:
             self.violation(str(error))
-        sides = [dispute[side] for dispute in run("dispute list", key="payer") for side in ("defender", "challenger")]
-        convicted = {side["machine"] for side in sides if side and side["convicted"]} | set(self.jobs.rejected)
-        for node in self.cluster.workers[:-1]:
-            if node.machine in convicted or run("machine list", key=node.name)[0]["status"] in ("suspended", "revoked"):
+        for node in self.cluster.honest:
+            if self.is_convicted(node) or self.jobs.rejected[node.machine] or run("machine list", key=node.name)[0]["status"] in ("suspended", "revoked"):
                 self.violation(f"{node.name} is honest, but was convicted, outvoted or suspended")
 
-    def check_lies(self) -> dict[str, Any]:
+    def check_lies(self, minutes: float) -> dict[str, Any]:
         lies: dict[str, Any] = json.loads(self.cluster.front.communicate()[0])
         if not lies["connections"] or lies["ran_invented_task"] or lies["entered_shell"]:
             self.violation(f"the lying coordinator reports {lies}")
-        return lies | {"jobs_that_caught_the_lying_worker": self.jobs.rejected[self.cluster.liar.machine]}
+        if self.is_convicted(self.cluster.liar):
+            self.convicted_liars.add(self.cluster.liar.machine)
+        caught = {"convictions_of_the_lying_worker": len(self.convicted_liars), "votes_that_the_lying_worker_lost": self.jobs.rejected.total()}
+        if minutes >= FULL_MINUTES and not all(caught.values()):
+            self.violation(f"the lying worker has not been caught in both ways: {caught}")
+        return lies | caught
+
+    def check_alerts(self) -> list[str]:
+        if len(scraped := self.alerts.scraped()) != len(self.cluster.coordinators):
+            self.violation(f"Prometheus has only read the metrics of {scraped}")
+        fired = self.alerts.fired()
+        for alert in sorted(fired & FORBIDDEN):
+            self.violation(f"the alert {alert} has fired")
+        return sorted(fired)
 
     def growth(self, minutes: float) -> dict[str, Any]:
         """Compares each resource's median in the last sixth of the run with that in the sixth before its middle."""
+        for node in self.long_lived:
+            if node.starts() != 1:
+                self.violation(f"{node.name} has restarted although no fault required it")
         figures = {}
         for (name, resource), samples in self.samples.items():
             middle, last = (statistics.median([of for at, of in samples if first <= at / 10 / minutes < first + 1] or [0]) for first in (2, 5))
             figures[f"{name} {resource}"] = [middle, last]
-            if minutes >= GROWTH_MINUTES_MIN and last > middle * (1 + GROWTH_MAX):
+            if minutes >= FULL_MINUTES and last > middle * (1 + GROWTH_MAX):
                 self.violation(f"the {resource} of {name} grew from {middle} to {last}")
         return figures
 
@@ -197,8 +232,8 @@ def main() -> None:
         soak = Soak(Cluster(home / "matrixai", args.binary.resolve().parent / "examples/lying_coordinator", home, stack), args.seed)
         soak.run(args.minutes)
         soak.check_ledger()
-        lies, growth = soak.check_lies(), soak.growth(args.minutes)
-    print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, "lies": lies, "growth": growth, "violations": soak.violations}, indent=1))
+        figures = {"lies": soak.check_lies(args.minutes), "alerts": soak.check_alerts(), "growth": soak.growth(args.minutes)}
+    print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, **figures, "violations": soak.violations}, indent=1))
     sys.exit(bool(soak.violations))
 
 

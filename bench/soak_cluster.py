@@ -35,11 +35,11 @@ def add_busybox(root: Path) -> None:
 
 
 class CommandError(Exception):
-    """A command that has failed. `code` is a name from docs/reference/errors.md, or `hung`."""
+    """A command that has failed. `code` is a name from docs/reference/errors.md, or `hung`. `value` is the last JSON value that it printed."""
 
-    def __init__(self, code: str, text: str) -> None:
+    def __init__(self, code: str, text: str, value: Any = None) -> None:
         super().__init__(f"{code}: {text}")
-        self.code = code
+        self.code, self.value = code, value or {}
 
 
 @dataclass
@@ -55,6 +55,10 @@ class Node:
     def pid(self) -> int:
         """Returns the id of the container's main process on the host, or 0 if it is not running."""
         return int(call("docker", "inspect", "--format={{.State.Pid}}", self.container))
+
+    def starts(self) -> int:
+        """Returns how often the node has started to serve, which includes a process that has re-executed itself."""
+        return call("sh", "-c", 'docker logs "$0" 2>&1', self.container).count('"ready"')
 
     def set_clock(self, offset_s: int) -> None:
         (self.home / "clock.new").write_text(f"{offset_s:+}\n")
@@ -73,7 +77,7 @@ class Cluster:
         stack.callback(call, "docker", "network", "rm", self.name)
         self.coordinators = [self.node(f"coordinator-{number}", 10 + number) for number in range(1, COORDINATORS + 1)]
         self.workers = [self.node(f"worker-{number}", 20 + number) for number in range(1, WORKERS + 1)]
-        self.liar = self.workers[-1]
+        self.honest, self.liar = self.workers[:-1], self.workers[-1]
         self.addresses = ",".join(f"{node.address}:7600" for node in self.coordinators)
         call(binary, "certs", "ca", "--dir", home / "certs")
         self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
@@ -130,7 +134,7 @@ class Cluster:
                 shutil.copy(self.home / f"certs/node-{key[:8]}.{suffix}", node.home / f"tls.{suffix}")
             self.launch(node, f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key")
         keys = [node.home / "disk/data/founding.key" for node in self.coordinators]
-        until("the coordinators have started", lambda: all('"ready"' in call("sh", "-c", 'docker logs "$0" 2>&1', node.container) for node in self.coordinators))
+        until("the coordinators have started", lambda: all(node.starts() for node in self.coordinators))
         admins = " ".join(f"--admin {self.run('account key', key=name)['key']}" for name in ("first", "second"))
         founding = " ".join(f"--bootstrap-key {key}" for key in keys)
         self.run(f"cluster init --test --stake 0 --dispute 1min --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
@@ -156,20 +160,46 @@ class Cluster:
         return process
 
     def start_workers(self) -> None:
-        # The liar's checksums are wrong. Only verified jobs use that program.
-        (self.home / "lie").write_text("#!/bin/sh\necho 0000000000000000000000000000000000000000 ' -'\n")
-        (self.home / "lie").chmod(0o755)
         for node in self.workers:
-            node.owner = self.run("account new", key=node.name)["account"]
-            shutil.copy(self.home / f"{node.name}.key", node.home / "owner.key")
-            lie = [f"--volume={self.home}/lie:/usr/bin/sha1sum:ro"] * (node is self.liar)
+            self.create_owner(node)
             line = f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25 --programs renters"
-            self.launch(node, line, *NESTED_CONTAINERS, *lie)
+            self.launch(node, line, *NESTED_CONTAINERS, *(self.falsified_programs() if node is self.liar else []))
         for node in self.workers:
-            until(f"{node.name} is enrolled", lambda: self.run("machine list", key=node.name))  # noqa: B023
-            node.machine = self.run("machine list", key=node.name)[0]["machine"]
-            self.run(f"offer make {node.machine} --price 0.1 --valid 30d", key=node.name)
+            self.offer(node)
         until("all machines are measured", lambda: len(self.run("offer list", key="first")) == WORKERS)
+
+    def falsified_programs(self) -> list[str]:
+        """Returns the options of Docker that make a worker lie, both as a provider and as a verifier.
+
+        Its `sha1sum` is wrong, which a vote must discover. Its patched binary hides a variable from WASI tasks, which the referee must prove.
+        """
+        programs = {
+            "sha1sum": b"#!/bin/sh\necho 0000000000000000000000000000000000000000 ' -'\n",
+            "matrixai": self.binary.read_bytes().replace(b"MATRIXAI_TASKS", b"MATRIXAI_TASKZ"),
+        }
+        for name, content in programs.items():
+            (self.liar.home / name).write_bytes(content)
+            (self.liar.home / name).chmod(0o755)
+        return [f"--volume={self.liar.home / name}:/usr/bin/{name}:ro" for name in programs]
+
+    def create_owner(self, node: Node) -> None:
+        key = self.home / f"{node.name}.key"
+        key.unlink(missing_ok=True)
+        node.owner = self.run("account new", key=node.name)["account"]
+        shutil.copy(key, node.home / "owner.key")
+
+    def offer(self, node: Node) -> None:
+        until(f"{node.name} is enrolled", lambda: self.run("machine list", key=node.name))
+        node.machine = self.run("machine list", key=node.name)[0]["machine"]
+        self.run(f"offer make {node.machine} --price 0.1 --valid 30d", key=node.name)
+
+    def replace_liar(self) -> None:
+        """Lets the lying worker return as a new machine of a new account, as a convicted provider can."""
+        call("docker", "stop", "--time=0", self.liar.container)
+        shutil.rmtree(self.liar.home / "disk/data")
+        self.create_owner(self.liar)
+        call("docker", "start", self.liar.container)
+        self.offer(self.liar)
 
     def run(self, line: str, *last: str, key: str) -> Any:
         """Runs a command as the account `key`, and returns the last JSON value that it prints. Raises CommandError if it fails."""
@@ -181,5 +211,5 @@ class Cluster:
         value = json.loads(done.stdout.splitlines()[-1]) if done.stdout else {}
         if done.returncode:
             code = value.get("error", {}).get("code", f"exit {done.returncode}") if isinstance(value, dict) else f"exit {done.returncode}"
-            raise CommandError(code, f"{line}: {done.stderr[-600:]}")
+            raise CommandError(code, f"{line}: {done.stderr[-600:]}", value)
         return value

@@ -113,3 +113,5 @@ def falsified_files(cluster: Cluster, _: Node, __: random.Random) -> Iterator[No
 FAULTS: list[Callable[[Cluster, Node, random.Random], AbstractContextManager[None]]] = [
     kill, outage, pause, isolation, partial_partition, loss, delay, full_disk, clock_jump, falsified_files,
 ]
+# A server whose disk is full re-executes itself.
+RESTARTING = [kill, outage, full_disk]

@@ -17,6 +17,12 @@ TRAINING = "train --data example:stories --layers 1 --width 32 --heads 2 --inner
 INFERENCE = "infer --model model --input prompts.txt --max-tokens 8"
 RENT = "--budget 1 --yes"
 BOX = "--image box.tar --volume notes:/data"
+# The lying worker's result differs, because its virtual machine lacks the variable.
+PRODUCT = rb"""
+#include <stdio.h>
+#include <stdlib.h>
+int main(int n, char **a) { printf("%d\n", getenv("MATRIXAI_TASKS") ? atoi(a[1]) * atoi(a[2]) : -1); }
+"""
 
 
 class WrongResult(Exception):
@@ -52,8 +58,7 @@ class Jobs:
         (self.home / "prompts.txt").write_text("Once upon a time\nThe little\nOne day\n")
         cluster.run(f"{TRAINING} --here --out model", key="training")
         cluster.run(f"{INFERENCE} --here --out answers", key="inference")
-        source = '#include <stdio.h>\n#include <stdlib.h>\nint main(int n, char **a) { printf("%d\\n", atoi(a[1]) * atoi(a[2])); }'
-        call("clang", "--target=wasm32-wasi", "-O2", "-x", "c", "-", "-o", self.home / "product.wasm", stdin=source.encode())
+        call("clang", "--target=wasm32-wasi", "-O2", "-x", "c", "-", "-o", self.home / "product.wasm", stdin=PRODUCT)
         shutil.copy(ROOT / "deploy/examples/digits.csv.gz", self.home)
         table = (ROOT / "deploy/examples/digits.toml").read_text()
         for old, new in [("[192, 64]", "[16]"), ("virtual_workers = 28", "virtual_workers = 4"), ("rounds = 12", "rounds = 3"), ("0.93", "0.5"), ("machines = 3", "machines = 2")]:
@@ -78,12 +83,19 @@ class Jobs:
 
     def verified(self, turn: int) -> None:
         """Without the full path, BusyBox's shell would run its own applet instead of the liar's program."""
-        job = self.cluster.run(f"run {RENT} --verify 100% --require-check --tasks {TASKS} -- sh -c", f"echo {turn} {{index}} | /usr/bin/sha1sum", key="verified")
+        line, script = f"run {RENT} --verify 100% --require-check --tasks {TASKS} -- sh -c", f"echo {turn} {{index}} | /usr/bin/sha1sum"
+        try:
+            job = self.cluster.run(line, script, key="verified")
+        except CommandError as error:
+            # The liar and one honest machine differ, and no third owner is free to break the tie.
+            if error.value.get("verification", {}).get("reproducible") is False:
+                raise CommandError("not_reproducible", str(error)) from error
+            raise
         self.rejected.update(job["verification"]["rejected"])
         expect(outputs(job), [hashlib.sha1(f"{turn} {index}\n".encode()).hexdigest() + "  -\n" for index in range(TASKS)])
 
     def wasm(self, turn: int) -> None:
-        job = self.cluster.run(f"run {RENT} --wasm product.wasm --tasks {TASKS} -- {turn} {{index}}", key="wasm")
+        job = self.cluster.run(f"run {RENT} --require-check --wasm product.wasm --tasks {TASKS} -- {turn} {{index}}", key="wasm")
         expect(outputs(job), [f"{turn * index}\n" for index in range(TASKS)])
 
     def encrypted(self, turn: int) -> None:
