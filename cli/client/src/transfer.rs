@@ -278,14 +278,9 @@ impl Client {
             sha256: hash.to_vec(),
             ..Default::default()
         };
-        saving::save(
-            (self, &Cipher::default()),
-            &file,
-            path,
-            &TransferProgress::start(self, TransferDirection::Download, bytes),
-        )
-        .await
-        .map(|()| bytes)
+        // The size is only one coordinator's claim.
+        let progress = TransferProgress::start(self, TransferDirection::Download, bytes);
+        saving::save_at_most((self, &Cipher::default()), (&file, bytes_max), path, &progress).await
     }
 
     /// Downloads an artifact of an array job. A machine chooses its content, so the limit is lower
@@ -334,12 +329,8 @@ impl Client {
                 }
                 Received::End => return Ok(bytes),
                 Received::WrongHash => {
-                    let reason = format!(
-                        "{} sent data that does not match the hash",
-                        download.attempts.coordinator()?.0
-                    );
-                    (download.inner, bytes) = (Download::new(hash, bytes_max), Vec::new());
-                    download.attempts.failed(&Status::data_loss(reason)).await?;
+                    bytes = Vec::new();
+                    download.start_again(Download::new(hash, bytes_max)).await?;
                 }
             }
         }
@@ -411,6 +402,14 @@ impl<'a> FailoverDownload<'a> {
                 Err(DownloadError::Interrupted(status)) => self.fail_over(&status).await?,
             }
         }
+    }
+
+    /// Moves on to the next coordinator after false data. The caller discards what it has received.
+    async fn start_again(&mut self, fresh: Download) -> Result<()> {
+        let reason =
+            format!("{} sent data that does not match the hash", self.attempts.coordinator()?.0);
+        self.inner = fresh;
+        self.attempts.failed(&Status::data_loss(reason)).await
     }
 
     /// Continues the download from the next coordinator, unless the failure is final.

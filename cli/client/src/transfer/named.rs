@@ -13,7 +13,6 @@ use std::{
     sync::Arc,
 };
 use tokio::task::spawn_blocking;
-use tonic::Status;
 
 pub(super) fn parse(hash: &[u8]) -> Result<Hash> {
     hash.try_into().map_err(|_| Error::refused("the hash of an artifact is malformed"))
@@ -94,13 +93,7 @@ impl Client {
                 Received::End => break,
                 Received::WrongHash => {
                     file.set_len(0).map_err(failed)?;
-                    download.inner = fresh();
-                    download
-                        .attempts
-                        .failed(&Status::data_loss(
-                            "a coordinator sent data that does not match the hash",
-                        ))
-                        .await?;
+                    download.start_again(fresh()).await?;
                 }
             }
         }

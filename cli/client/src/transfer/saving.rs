@@ -9,11 +9,11 @@ use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::artifacts::Download;
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::PACK_PART_BYTES_MAX;
-use matrixai_protocol::{Sha256, array::SAVED_BYTES_MAX};
+use matrixai_protocol::{MODEL_BYTES_MAX, Sha256, array::SAVED_BYTES_MAX};
 use rustix::fs::OFlags;
 use std::{
     fs::{self, File, OpenOptions, Permissions},
-    io::{self, Read as _, Write as _},
+    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::Path,
 };
@@ -24,11 +24,21 @@ const CONCURRENT_PARTS: usize = 3;
 
 /// Downloads a file to `path`, replacing an existing one.
 pub(crate) async fn save(
-    (client, cipher): (&Client, &Cipher),
+    source: (&Client, &Cipher),
     file: &OutputFile,
     path: &Path,
     transfer: &TransferProgress,
 ) -> Result<()> {
+    save_at_most(source, (file, file.bytes), path, transfer).await.map(drop)
+}
+
+/// Works like [`save`] for a file that may really have any size up to `bytes_max`, and returns that size.
+pub(super) async fn save_at_most(
+    (client, cipher): (&Client, &Cipher),
+    (file, bytes_max): (&OutputFile, u64),
+    path: &Path,
+    transfer: &TransferProgress,
+) -> Result<u64> {
     let local = |error| Error::local(&format!("write {}", path.display()), error);
     if file.bytes > SAVED_BYTES_MAX {
         return Err(Error::refused(format!(
@@ -36,7 +46,7 @@ pub(crate) async fn save(
             file.path
         )));
     }
-    let inline = file.data.len() as u64 == file.bytes;
+    let inline = file.data.len() as u64 == bytes_max;
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     let is_same = || {
         hash_file(&mut File::open(path).ok()?)
@@ -71,7 +81,10 @@ pub(crate) async fn save(
         if inline {
             written.write_all(&file.data).map_err(local)?;
             transfer.transferred(file.bytes);
-        } else if !resume_download((client, cipher), file, (&mut written, path), transfer).await? {
+        } else if !resume_download((client, cipher), file, (&mut written, path), transfer).await?
+            // The parts of an encrypted file have been verified already.
+            && (cipher.has_key() || !download_verified(client, (file, bytes_max), (&mut written, path)).await?)
+        {
             fs::remove_file(&partial).map_err(local)?;
             let reason = format!(
                 "the download of {} does not match its hash and was discarded: try again",
@@ -83,7 +96,8 @@ pub(crate) async fn save(
     }
     // An executable file becomes executable for those who can read it, and no read permission is
     // added.
-    let mode = fs::metadata(path).map_err(local)?.permissions().mode() & 0o777;
+    let saved = fs::metadata(path).map_err(local)?;
+    let mode = saved.permissions().mode() & 0o777;
     let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
     // Some file systems have a fixed mode for all files, so a failure matters only for an
     // executable.
@@ -93,7 +107,46 @@ pub(crate) async fn save(
     {
         return Err(local(error));
     }
-    Ok(())
+    Ok(saved.len())
+}
+
+/// Returns the hashes of the artifacts that make up an unencrypted file.
+fn parts_of(file: &OutputFile) -> &[Vec<u8>] {
+    if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts }
+}
+
+/// Downloads a file again from its beginning, and returns whether it matches its hash. Unlike [`resume_download`], this
+/// function hashes every byte twice, so that it can take each part from a coordinator that has the right bytes.
+async fn download_verified(
+    client: &Client,
+    (file, bytes_max): (&OutputFile, u64),
+    (written, path): (&mut File, &Path),
+) -> Result<bool> {
+    let local = |error| Error::local(&format!("write {}", path.display()), error);
+    let truncate = |written: &mut File, bytes| {
+        written.set_len(bytes).and_then(|()| written.seek(SeekFrom::Start(bytes))).map_err(local)
+    };
+    let mut verified = truncate(written, 0)?;
+    for part in parts_of(file) {
+        let fresh = || Download::new(part, MODEL_BYTES_MAX);
+        let mut download = FailoverDownload::new(client, part, fresh());
+        loop {
+            match download.next_chunk().await? {
+                Received::Chunk(chunk) if verified + download.inner.offset() <= bytes_max => {
+                    written.write_all(&chunk).map_err(local)?;
+                }
+                Received::End => break,
+                Received::Chunk(_) if download.attempts.is_last() => return Ok(false),
+                Received::Chunk(_) | Received::WrongHash => {
+                    truncate(written, verified)?;
+                    download.start_again(fresh()).await?;
+                }
+            }
+        }
+        verified += download.inner.offset();
+    }
+    written.rewind().map_err(local)?;
+    Ok(hash_file(written).map_err(local)?.0.finish()[..] == file.sha256)
 }
 
 /// Downloads the missing remainder of a file, and returns whether the whole file matches its hash.
@@ -127,9 +180,7 @@ async fn resume_download(
         return Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256);
     }
     let mut skipped = bytes;
-    let parts =
-        if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
-    for part in parts {
+    for part in parts_of(file) {
         if skipped > 0 {
             // The first message of a download carries the size of the requested part of the file.
             let mut probe = FailoverDownload::unverified(client, part, 0);
