@@ -6,6 +6,7 @@ mod front;
 
 mod leader;
 mod load;
+mod services;
 
 use crate::harness::interposer;
 use crate::harness::{

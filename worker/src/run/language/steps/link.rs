@@ -72,6 +72,8 @@ impl<'a> Complaints<'a> {
 
 /// An open stream to the aggregator.
 struct Exchange {
+    /// The aggregator's first message, until it has been handled.
+    first: Option<Received>,
     incoming: Streaming<v1::AggregatorMessage>,
     /// The queue for the foreground thread's messages, which never hold more than a share.
     outgoing: mpsc::UnboundedSender<v1::MemberMessage>,
@@ -148,8 +150,12 @@ async fn attach(job: &Job, board: &Board, channel: Channel) -> Result<Exchange, 
     let later =
         futures::stream::select(UnboundedReceiverStream::new(own), ReceiverStream::new(earlier));
     let messages = futures::stream::iter([message(Kind::Attach(attach))]).chain(later);
-    let incoming = GradientsClient::new(channel).exchange(messages).await?.into_inner();
-    Ok(Exchange { incoming, outgoing, restored, attached_at: next_step })
+    let mut incoming = GradientsClient::new(channel).exchange(messages).await?.into_inner();
+    // A proxy or a dishonest coordinator may open the stream, and then end it or stay silent. If that counted as success,
+    // every search would stop there.
+    let first =
+        incoming.message().await?.ok_or_else(|| Status::unavailable("the stream is empty"))?.kind;
+    Ok(Exchange { first, incoming, outgoing, restored, attached_at: next_step })
 }
 
 /// Handles the aggregator's messages, and returns when the stream has ended.
@@ -190,6 +196,9 @@ async fn receive(
 }
 
 async fn next(exchange: &mut Exchange) -> Option<Received> {
+    if let Some(first) = exchange.first.take() {
+        return Some(first);
+    }
     loop {
         let received = exchange.incoming.message().await;
         let received =
