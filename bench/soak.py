@@ -6,8 +6,10 @@
 It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, Prometheus, clang with wasi-libc, and the example
 `lying_coordinator`, which `cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a
 fault. In addition, one coordinator always lies to clients and workers, and one worker falsifies verified programs and WASI tasks. That
-worker returns under a new account after each conviction. The script prints its figures as JSON, and exits with status 1 if one misses its
+worker returns under a new account every few minutes. The script prints its figures as JSON, and exits with status 1 if one misses its
 target. The directory keeps the timeline, the samples of resources, the metrics and the logs.
+
+The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMALLOC_ALLOW_THP=0, the samples show the memory that is in use.
 """
 
 import argparse
@@ -40,8 +42,8 @@ FAULT_S, CALM_S = (5, 30), (5, 20)
 GROWTH_MAX = 0.05
 # A shorter run only reports growth, because the caches are still filling, and it may end before a job meets the lying worker.
 FULL_MINUTES = 120
-# The interval at which a convicted liar returns.
-LIAR_RETURN_S = 120
+# The interval at which the lying worker returns as a new machine.
+LIAR_RETURN_S = 180
 TRANSFER = Decimal("0.001")
 SLOW_TRANSFER_S = 3
 
@@ -122,14 +124,15 @@ class Soak:
         sides = [dispute[side] for dispute in disputes for side in ("defender", "challenger")]
         return any(side and side["convicted"] and side["machine"] == node.machine for side in sides)
 
-    def replace_convicted_liars(self) -> None:
+    def replace_liars(self) -> None:
+        """Replaces the liar even if it is not convicted, because a long rental such as the gateway's gives it no occasion to lie."""
         liar = self.cluster.liar
         while not self.ended.wait(LIAR_RETURN_S):
             try:
                 if self.is_convicted(liar):
                     self.convicted_liars.add(liar.machine)
-                    self.note(f"the convicted machine {liar.machine} returns under a new account")
-                    self.cluster.replace_liar()
+                self.note(f"the lying machine {liar.machine} returns under a new account")
+                self.cluster.replace_liar()
             except CommandError as error:
                 self.violation(f"replacing the liar: {error}")
 
@@ -149,7 +152,7 @@ class Soak:
         with ThreadPoolExecutor(len(self.jobs.kinds) + 5) as pool:
             work = [pool.submit(self.submit_jobs, kind) for kind in self.jobs.kinds]
             work += [pool.submit(self.inject_faults, nodes) for nodes in (self.cluster.coordinators, self.cluster.honest)]
-            work += [pool.submit(each) for each in (self.transfer_money, self.replace_convicted_liars, self.sample_processes)]
+            work += [pool.submit(each) for each in (self.transfer_money, self.replace_liars, self.sample_processes)]
             for each in work:
                 # Only an error of this script ends one of them early.
                 each.add_done_callback(lambda _: self.ended.set())

@@ -121,6 +121,7 @@ class Cluster:
         # A jump of the wall clock leaves the monotonic clock alone, as it does when NTP steps the time.
         env = ["LD_PRELOAD=/lib/libfaketime.so", "FAKETIME_TIMESTAMP_FILE=/node/clock", "FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         env += ["NO_FAKE_STAT=1", "PATH=/usr/bin:/bin", "MATRIXAI_TLS_CA=/node/ca.pem"]
+        env += [name for name in os.environ if name.startswith("MIMALLOC_")]
         place = [f"--name={node.container}", f"--network={self.name}", f"--ip={node.address}", f"--volume={node.home}:/node", "--restart=always"]
         call("docker", "run", "--detach", *place, *(f"--env={of}" for of in env), *options, self.image, "matrixai", *line.split())
         self.stack.callback(call, "docker", "rm", "--force", node.container)
