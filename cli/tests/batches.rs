@@ -1,11 +1,12 @@
-//! `infer` says how it has read its input, and a command that collects answers orders nothing.
+//! `infer` says how it has read its input and plans again if its machines are gone, and a command that
+//! collects answers orders nothing.
 #![allow(clippy::unwrap_used)]
 
 use crate::{harness::person::Person, inference::market};
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
     process::Stdio,
 };
 
@@ -89,5 +90,52 @@ fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
     let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(notes.any(|note| note.contains("nothing more was ordered")));
     assert_eq!((waiting.wait().unwrap().code(), jobs()), (Some(1), 2));
+    cluster.assert_conserved();
+}
+
+#[test]
+fn a_batch_plans_again_if_another_buyer_rents_its_machine_during_the_confirmation() {
+    let mut cluster = market(&["0.3"], 2);
+    let [user, rival] = ["user", "rival"].map(|name| Person::new(&cluster, name));
+    for person in [&user, &rival] {
+        person.stdout_of("faucet 100", "");
+    }
+    // Returns the exit status and the last output of a batch, during whose prompt `meanwhile` runs.
+    let confirm_after = |out: &str, meanwhile: &mut dyn FnMut()| {
+        let program = crate::harness::PROGRAM;
+        let line = format!("'{program}' {INFER} --input ../requests.jsonl --out {out}");
+        let mut terminal = user.command("script");
+        terminal.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        let mut child = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (mut keys, screen) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let (mut screen, mut shown) = (BufReader::new(screen), Vec::new());
+        while !shown.ends_with(b"[y/N]") {
+            let read = screen.read_until(b']', &mut shown).unwrap();
+            assert!(read > 0, "{}", String::from_utf8_lossy(&shown));
+        }
+        meanwhile();
+        keys.write_all(b"y\n").unwrap();
+        let mut rest = String::new();
+        screen.read_to_string(&mut rest).unwrap();
+        (child.wait().unwrap().code(), rest)
+    };
+    let take_machine = || {
+        rival.stdout_of("order place --now --any-programs --price 10 --total 20", "");
+    };
+
+    let (status, shown) = confirm_after("answers", &mut || {
+        take_machine();
+        cluster.add_workers(&["0.3"]);
+    });
+    assert!(status == Some(0) && shown.contains("are no longer on offer"), "{shown}");
+    assert_eq!(lines_of(&user, "answers/output.jsonl").len(), 2);
+    assert_eq!(user.json("ps --all", "").as_array().unwrap().len(), 2);
+
+    // Without another machine, the error names the shortage and does not blame a machine.
+    cluster.until("the second machine is on offer again", |_| {
+        user.run(&format!("{INFER} --input ../requests.jsonl --out none --plan"), "").status == 0
+    });
+    let (status, shown) = confirm_after("none", &mut || take_machine());
+    assert!(status == Some(1) && shown.contains("2 machines are rented now"), "{shown}");
     cluster.assert_conserved();
 }

@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPORTS_PER_PAGE: u32 = 100;
 /// The time without any machine after which a job is stopped.
 const STALLED_AFTER: Duration = Duration::from_secs(150);
+/// The time after which a new job's machines count as taken. Offers that are still open match at once.
+const UNFILLED_AFTER: Duration = Duration::from_secs(5);
 /// The time in seconds for which an order waits, and for which a rented machine may be offline.
 const ORDER_WAIT_S: u64 = 120;
 const AWAY_S: u64 = 60;
@@ -79,6 +81,27 @@ pub(crate) async fn submit(
     batch.pinned.submit(buyer, job).await
 }
 
+/// Stops a new job if none of its planned machines is on offer any more, and returns whether it did.
+pub(crate) async fn stop_if_unfilled(buyer: &Buyer, id: &[u8]) -> Result<bool> {
+    let deadline = Instant::now() + UNFILLED_AFTER;
+    loop {
+        let job = buyer.client.job(id).await?;
+        // The account's other machines may answer without any rental.
+        let has_begun = job.array.as_ref().is_some_and(|array| array.leased > 0 || array.done > 0);
+        if has_begun || !JobState::of(&job).is_open() || buyer.rentals().await?.contains_key(id) {
+            return Ok(false);
+        }
+        if Instant::now() >= deadline {
+            (buyer.notify)(&format!(
+                "The machines that were planned for job {} are no longer on offer.",
+                short_id(id)
+            ));
+            return buyer.cancel(id).await.map(|()| true);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Returns an order for these machines that lasts as long as the budget.
 fn order_for(machines: &[Candidate], budget: u128, fee_bp: u32) -> Result<v1::PlaceOrder> {
     let prices = machines.iter().map(Candidate::price);
@@ -126,6 +149,8 @@ pub(crate) struct Collector<'a> {
     seen: BTreeSet<Vec<u8>>,
     /// The first task that no report that has been read covers.
     next: u64,
+    /// Whether the collector has stopped the job, because it had no machines left.
+    pub(crate) has_stopped: bool,
 }
 
 impl<'a> Collector<'a> {
@@ -144,6 +169,7 @@ impl<'a> Collector<'a> {
             tasks: tasks.ok_or_else(malformed)?,
             seen: BTreeSet::new(),
             next: 0,
+            has_stopped: false,
         })
     }
 
@@ -176,6 +202,7 @@ impl<'a> Collector<'a> {
                     short_id(&self.job)
                 ));
                 self.buyer.cancel(&self.job).await?;
+                self.has_stopped = true;
             }
             sleep(POLL_INTERVAL).await;
         }

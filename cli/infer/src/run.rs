@@ -75,13 +75,16 @@ pub struct BatchRun<'a> {
     terms: &'a MarketTerms,
     /// The jobs that this process has submitted, whose cost counts against its budget.
     submitted: Vec<Vec<u8>>,
+    /// The jobs that this process has stopped for lack of machines. The ledger cannot tell them from
+    /// those that the user has stopped.
+    abandoned: BTreeSet<Vec<u8>>,
     router: Option<Router>,
 }
 
 impl<'a> BatchRun<'a> {
     #[must_use]
     pub const fn new(buyer: &'a Buyer, terms: &'a MarketTerms) -> Self {
-        Self { buyer, terms, submitted: Vec::new(), router: None }
+        Self { buyer, terms, submitted: Vec::new(), abandoned: BTreeSet::new(), router: None }
     }
 
     /// Returns the state of the batch's latest job.
@@ -93,9 +96,13 @@ impl<'a> BatchRun<'a> {
             None => LatestJob::Absent,
             Some(job) if is_serving(job) => LatestJob::Absent,
             Some(job) if JobState::of(job).is_open() => LatestJob::Open,
-            Some(job) if job.closed == "buyer" => LatestJob::Stopped,
+            Some(job) if self.was_stopped_by_user(job) => LatestJob::Stopped,
             Some(_) => LatestJob::Ended,
         })
+    }
+
+    fn was_stopped_by_user(&self, job: &v1::Job) -> bool {
+        job.closed == "buyer" && !self.abandoned.contains(&job.id)
     }
 
     /// Collects the answers of the batch's earlier jobs. With `progress`, it follows those that are
@@ -104,7 +111,7 @@ impl<'a> BatchRun<'a> {
     /// # Errors
     /// Fails if the cluster is unreachable or the directory cannot be written.
     pub async fn catch_up(
-        &self,
+        &mut self,
         batch: &mut Batch,
         progress: Option<&dyn Fn(&Batch)>,
     ) -> Result<bool> {
@@ -120,6 +127,7 @@ impl<'a> BatchRun<'a> {
                     Some(progress) => job = collector.follow(batch, progress).await?,
                     None => collector.collect_all(batch).await?,
                 }
+                self.abandoned.extend(collector.has_stopped.then(|| job.id.clone()));
             }
             is_open |= JobState::of(&job).is_open();
             self.conclude(batch, job).await?;
@@ -186,8 +194,8 @@ impl<'a> BatchRun<'a> {
         Ok(job)
     }
 
-    /// Answers the missing sequences within the plan's budget. If machines fail or cheat, the
-    /// sequences that are still missing go to others.
+    /// Answers the missing sequences within the plan's budget. If machines fail, cheat or have been
+    /// rented by somebody else since the plan, the sequences that are still missing go to others.
     ///
     /// # Errors
     /// Fails if the budget is spent, no machine is left, or sequences keep failing.
@@ -203,7 +211,12 @@ impl<'a> BatchRun<'a> {
             if plan.placement.is_staged() {
                 self.run_stages(batch, source, &plan, progress).await?;
             } else {
-                self.submit(batch, source, &plan).await?;
+                let job = self.submit(batch, source, &plan).await?;
+                if !self.terms.uses_own_machines
+                    && array_job::stop_if_unfilled(self.buyer, &job).await?
+                {
+                    self.abandoned.insert(job);
+                }
             }
             self.catch_up(batch, Some(progress)).await?;
             let missing = batch.missing();
@@ -213,8 +226,8 @@ impl<'a> BatchRun<'a> {
             // A job that its owner has stopped, or that no machine can run, is not submitted again.
             let last =
                 self.buyer.client.job(self.submitted.last().map_or(&[][..], Vec::as_slice)).await?;
-            if !plan.placement.is_staged() && ["bad_input", "buyer"].contains(&last.closed.as_str())
-            {
+            let is_final = last.closed == "bad_input" || self.was_stopped_by_user(&last);
+            if !plan.placement.is_staged() && is_final {
                 break;
             }
             budget = budget.saturating_sub(royalty_cost(&last));
@@ -238,6 +251,10 @@ impl<'a> BatchRun<'a> {
                 Plan::of(self.buyer, &terms, &batch.pinned.model, Workload::of(&missing)).await?;
         }
         let missing = count(batch.missing().len() as u64, "sequence");
+        if self.submitted.last().is_some_and(|job| self.abandoned.contains(job)) {
+            let text = format!("no planned machine was left to answer {missing}");
+            return Err(Error::refused(text).named("no_machines"));
+        }
         Err(Error::refused(format!("the machines have not answered {missing}"))
             .named("machines_failed"))
     }
