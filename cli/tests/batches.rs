@@ -65,8 +65,12 @@ fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
     let user = Person::new(&cluster, "user");
     user.stdout_of("faucet 100", "");
     let jobs = || user.json("ps --all", "").as_array().unwrap().len();
+    // The answers take minutes, so every stop finds its job still running.
     user.write("many.txt", &"Count.\n".repeat(2_000));
-    user.stdout_of(&format!("{INFER} --input many.txt --max-tokens 64 --out answers --detach"), "");
+    user.stdout_of(
+        &format!("{INFER} --input many.txt --max-tokens 512 --out answers --detach"),
+        "",
+    );
     user.stdout_of("stop infer", "");
 
     let collected = user.stdout_of("infer --out answers --detach --yes", "");
@@ -84,12 +88,13 @@ fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
     let before = saved();
     let mut command = user.command(crate::harness::PROGRAM);
     command.args(["infer", "--out", "answers", "--budget", "20"]);
-    let mut waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.until("the command has collected an answer", |_| saved() > before);
     user.stdout_of("stop infer", "");
-    let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(notes.any(|note| note.contains("nothing more was ordered")));
-    assert_eq!((waiting.wait().unwrap().code(), jobs()), (Some(1), 2));
+    let ended = waiting.wait_with_output().unwrap();
+    let notes = String::from_utf8(ended.stderr).unwrap();
+    assert!(notes.contains("nothing more was ordered"), "{notes}");
+    assert_eq!((ended.status.code(), jobs()), (Some(1), 2));
     cluster.assert_conserved();
 }
 

@@ -301,7 +301,8 @@ fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
     let staged: Value = printed.lines().last().unwrap().parse().unwrap();
     assert!(!here["root"].is_null() && staged["root"] == here["root"], "{staged} {notes:?}");
     market.assert_bisected(&market.assert_lost(liar));
-    market.assert_unharmed(0);
+    // The measured speeds decide which machines get the stages, so any of these can be the liar.
+    [0, 2, 3].into_iter().filter(|of| *of != liar).for_each(|of| market.assert_unharmed(of));
 }
 
 #[test]

@@ -40,7 +40,7 @@ use matrixai_server::{
     offline::{ModelFrontend, PreparedRequest, ResponseStamp},
     system_fingerprint,
 };
-use matrixai_texts::FrontendVersion;
+use matrixai_texts::{FrontendVersion, on_large_stack};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -506,6 +506,16 @@ fn sequences(entries: &[Entry]) -> impl Iterator<Item = &v1::InferenceRequest> {
 }
 
 fn prepare(frontend: &ModelFrontend, settings: &BatchSettings, input: &str) -> Result<Vec<Entry>> {
+    // Each request would otherwise start a thread of its own for the chat template.
+    on_large_stack(|| Ok(prepare_lines(frontend, settings, input)))
+        .map_err(|error| Error::refused(error.to_string()))?
+}
+
+fn prepare_lines(
+    frontend: &ModelFrontend,
+    settings: &BatchSettings,
+    input: &str,
+) -> Result<Vec<Entry>> {
     let lines = read_lines_at(input, frontend.version())
         .map_err(|reason| Error::usage(format!("the input is unusable: {reason}")))?;
     let (mut entries, mut positions) = (Vec::with_capacity(lines.len()), 0..CHUNKS_MAX as u32);

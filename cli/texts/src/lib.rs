@@ -45,6 +45,6 @@ mod version;
 mod vocabulary;
 
 pub use error::{ExamplePosition, TextError};
-pub use template::{ChatTemplate, PLAIN_TEMPLATE};
+pub use template::{ChatTemplate, PLAIN_TEMPLATE, on_large_stack};
 pub use template_settings::TemplateSettings;
 pub use version::FrontendVersion;

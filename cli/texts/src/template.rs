@@ -125,7 +125,10 @@ impl ChatTemplate {
 
 /// Runs `work` on a stack that suffices for any template. Nested calls share one thread, so code
 /// that renders many times should call this once around all of them.
-pub(crate) fn on_large_stack<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+///
+/// # Errors
+/// Fails if `work` fails, or if no thread can be started.
+pub fn on_large_stack<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     if HAS_LARGE_STACK.get() {
         return work();
     }

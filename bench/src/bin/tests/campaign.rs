@@ -1,6 +1,6 @@
 //! Runs one seed of the simulator. `bench --bin sim` runs many.
 
-use matrixai_bench::sim::{campaign::run_seed, coverage::Case};
+use matrixai_bench::sim::{campaign::run_seed, coverage::Case, verified::SeedWorkload};
 
 /// The seed 7 is arbitrary. A failure prints the command that replays it.
 #[test]
@@ -21,11 +21,17 @@ fn verified_jobs_complete_and_are_paid() {
     }
 }
 
-/// The seed 13 is the first with language models.
+/// Any change to the commands gives a seed another course, and no single seed is sure to reach all
+/// these cases.
 #[test]
 fn step_jobs_are_settled_and_disputes_are_decided() {
-    let unreached = run_seed(13).unwrap().coverage.unreached();
-    for case in [Case::StepJobSettled, Case::RoundsDisputed, Case::BuyerChallenged] {
-        assert!(!unreached.contains(&case), "the simulation never reached {case:?}");
+    let mut missing = vec![Case::StepJobSettled, Case::RoundsDisputed, Case::BuyerChallenged];
+    for seed in (0..64).filter(|seed| SeedWorkload::of(*seed) == SeedWorkload::LanguageModels) {
+        let unreached = run_seed(seed).unwrap().coverage.unreached();
+        missing.retain(|case| unreached.contains(case));
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("the first four seeds with language models never reached {missing:?}");
 }
