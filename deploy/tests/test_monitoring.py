@@ -99,9 +99,16 @@ def test_no_critical_alert_fires_on_a_healthy_network(network: Network) -> None:
 
 
 def test_the_gateways_alerts_fire(network: Network, key: str) -> None:
+    def tighten_budget() -> bool:
+        """The committed amount falls whenever an idle machine is released and refunded, so the budget has to follow it."""
+        committed, budget = (float(query(f"matrixai_gateway_{of}_mai")[0]["value"][1]) for of in ("committed_today", "daily_budget"))
+        if committed <= 0.9 * budget:
+            print(f"The gateway has committed {committed} of {budget} MAI.")
+            network.gateway(f"gateway set model --daily-budget {committed * 1.05:.9f}")
+        return "GatewayBudgetLow" in firing()
+
     with fires("GatewayBudgetLow"):
-        committed = query("matrixai_gateway_committed_today_mai")[0]["value"][1]
-        network.gateway(f"gateway set model --daily-budget {float(committed) * 1.05:.6f}")
+        until("the budget is nearly spent", tighten_budget)
     with fires("GatewayStorageFails"):
         filler = fill(network.volume("gateway"))
         network.fetch(7650, "v1/completions", key, COMPLETION)
