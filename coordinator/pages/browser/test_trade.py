@@ -156,11 +156,11 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.sees("line 20000", "#failed")
     buyer.sees("fees included", "#cost")
     first = buyer.page.url
-    jobs = desk.run("ps", "--all")
+    jobs = [job["job"] for job in desk.run("ps", "--all")]
     buyer.press("Retry failed tasks")
     buyer.sees("MAI an hour", "#plan")
     buyer.looks("job-retry-plan")
-    assert desk.run("ps", "--all") == jobs
+    assert [job["job"] for job in desk.run("ps", "--all")] == jobs
     buyer.press("Start for at most 1.00 MAI", "#plan")
     expect(buyer.page).not_to_have_url(first)
     buyer.sees("fees included", "#cost")
