@@ -24,6 +24,7 @@ pub(crate) struct GatewayArgs {
     pub(crate) tls_key: Option<PathBuf>,
     /// Let the pages of this origin use the gateway from a browser, such as https://chat.example.com,
     /// or * for every origin. May be repeated.
+    #[allow(rustdoc::bare_urls, reason = "the comment is the option's help text")]
     #[arg(long = "allow-origin", value_name = "ORIGIN", value_parser = origin)]
     pub(crate) allowed_origins: Vec<String>,
     /// Maximum number of one key's requests that are running or waiting. Further requests are refused

@@ -31,6 +31,7 @@ pub(crate) struct ServeArgs {
     pub(crate) allowed_hosts: Vec<String>,
     /// Let the pages of this origin use the server from a browser, such as https://chat.example.com or
     /// app://obsidian.md. May be repeated. With an API key, * allows every origin.
+    #[allow(rustdoc::bare_urls, reason = "the comment is the option's help text")]
     #[arg(long = "allow-origin", value_name = "ORIGIN", value_parser = origin, help_heading = NETWORK)]
     pub(crate) allowed_origins: Vec<String>,
     /// Maximum number of requests that are running or waiting. Further requests

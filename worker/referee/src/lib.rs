@@ -1,6 +1,6 @@
 //! The verification game that decides disputes (protocol.md §2.7).
 //!
-//! Each kind of claim is a predicate, which [`claims`] writes as ordinary code over a tree of
+//! Each kind of claim is a predicate, which the module `claims` writes as ordinary code over a tree of
 //! *steps*. A step is a *unit* that a referee can compute, a *group* of further steps, or a *splice*
 //! that cuts or joins byte strings. The same code runs in two roles:
 //!
