@@ -1,6 +1,8 @@
 """DPO and GRPO with a tiny model, on this computer and on rented machines."""
 
 import itertools
+from collections.abc import Iterator
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,14 @@ import json, sys
 group = json.load(sys.stdin)
 print([text == group["example"]["answer"] for text in group["completions"]])
 """
+
+
+def contents(folder: Path) -> Iterator[tuple[Path, bytes]]:
+    """Reads the files of a running coordinator, which may rename a temporary file after it has been listed."""
+    for path in folder.rglob("*"):
+        with suppress(FileNotFoundError):
+            if path.is_file():
+                yield path, path.read_bytes()
 
 
 def adapter(trained: matrixai.TrainedModel) -> bytes:
@@ -90,5 +100,5 @@ def test_a_training_and_a_batch_are_encrypted_for_the_buyers_own_machine(
     assert adapter(cluster.train(model, chats, tmp_path / "own", trust=["self"], **options)) == adapter(here)
     batch = cluster.infer(model, ["sky", marker], tmp_path / "answers", max_tokens=8, trust=["self"])
     assert batch.results()[0].text == "blue" and batch.jobs
-    stored = [path for path in (live.home / "coordinator").rglob("*") if path.is_file()]
-    assert stored and not [path for path in stored if marker.encode() in path.read_bytes()]
+    stored = dict(contents(live.home / "coordinator"))
+    assert any(stored.values()) and not [path for path, data in stored.items() if marker.encode() in data]
