@@ -1,24 +1,29 @@
 //! Simulated machines for a running cluster, each with a real gRPC session and the real worker
-//! agent. As in the simulator, only the computation is replaced: a work unit's result is a hash of
-//! its seed.
+//! agent. They report at a simulated speed, but compute true results for their work units, because
+//! the coordinators' spot checks would otherwise suspend them.
 
 use crate::{
     Result,
     cluster::{LocalCluster, channel},
     people::AccountPool,
     report::note,
-    sim::worker::{SimWorker, WorkerAction},
+    sim::{
+        drills,
+        worker::{SimWorker, WorkerAction},
+    },
     with_context,
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proto::{
-    envelope::{self, COMMANDS, SESSION, Signer},
+    artifacts,
+    envelope::{self, ARTIFACT_PUT, COMMANDS, SESSION, Signer},
     v1::{
-        CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong, SessionClaim,
-        WorkerMessage, agent_client::AgentClient, assignment::Task, command::Kind,
-        coordinator_message::Kind as Down, worker_message::Kind as Up,
+        CoordinatorMessage, EnrolMachine, Envelope, Hello, Inventory, Pong, PutClaim, PutHeader,
+        RowsTask, SessionClaim, WorkerMessage, agent_client::AgentClient, assignment::Task,
+        command::Kind, coordinator_message::Kind as Down, worker_message::Kind as Up,
     },
 };
+use matrixai_protocol::{drilling::Workload, sha256};
 use matrixai_state::ids::MachineId;
 use prost::Message as _;
 use std::{
@@ -56,6 +61,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The time for which the envelopes that this module signs remain valid, in milliseconds.
 const LIFE_MS: u64 = 60_000;
+/// The largest chunk of an upload that a coordinator accepts.
+const CHUNK_BYTES: usize = 1 << 20;
 /// The hardware that every machine claims to have.
 const CORES: u32 = 8;
 const RAM_BYTES: u64 = 32 << 30;
@@ -202,7 +209,8 @@ impl Machine {
                 Err(status) => return Err(format!("{what}: {}", status.message())),
             }
         };
-        let worker = SimWorker::honest(signer.public_key(), &cluster_id, OPS_PER_S);
+        let worker =
+            SimWorker::honest(signer.public_key(), &cluster_id, OPS_PER_S).with_true_drills();
         let since = Instant::now();
         let (rented, broken, later) = (Arc::clone(rented), Arc::clone(broken), BTreeSet::new());
         let mut machine = Self {
@@ -251,7 +259,7 @@ impl Machine {
             let due = self.timers.first().copied();
             let actions = tokio::select! {
                 message = self.down.message() => match message {
-                    Ok(Some(CoordinatorMessage { kind: Some(kind) })) => self.on_message(kind),
+                    Ok(Some(CoordinatorMessage { kind: Some(kind) })) => self.on_message(kind).await,
                     Ok(Some(CoordinatorMessage { kind: None })) => Vec::new(),
                     Ok(None) | Err(_) => return,
                 },
@@ -267,7 +275,7 @@ impl Machine {
         }
     }
 
-    fn on_message(&mut self, message: Down) -> Vec<WorkerAction> {
+    async fn on_message(&mut self, message: Down) -> Vec<WorkerAction> {
         let now = self.now();
         match message {
             // A pong is dropped if the queue is full, because such a session is dead and the
@@ -294,11 +302,33 @@ impl Machine {
                 // Each assignment is sent only once per session, so each rental is counted once.
                 let begins = matches!(assignment.task, Some(Task::Begin(_)));
                 self.rented.fetch_add(begins.into(), Ordering::Relaxed);
+                if let Some(Task::Rows(task)) = &assignment.task
+                    && let Err(error) = self.upload_rows(task).await
+                {
+                    note(&error);
+                }
                 self.worker.assigned(assignment, now)
             }
             Down::Withdraw(withdraw) => self.worker.withdrawn(withdraw.key, now),
             Down::Welcome(_) | Down::Look(_) | Down::StreamOffer(_) => Vec::new(),
         }
+    }
+
+    /// Stores the rows of a work unit, which the worker's answer to the challenge names by their hash.
+    async fn upload_rows(&mut self, task: &RowsTask) -> Result<()> {
+        let what = "upload the rows of a work unit";
+        let workload = Workload::named(&task.kernel, &task.params).map_err(with_context(what))?;
+        let seed = task.seed[..].try_into().map_err(with_context(what))?;
+        let rows = drills::rows_artifact(&workload, seed);
+        let (sha256, size) = (sha256(&[&rows]).to_vec(), rows.len() as u64);
+        let claim =
+            PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
+        let id = envelope::random().map_err(with_context(what))?;
+        let claim = Some(self.signer.seal(self.cluster_id, ARTIFACT_PUT, id, expires_ms()?, claim));
+        let header = PutHeader { sha256, size, claim, ..PutHeader::default() };
+        let connection = self.connection.clone();
+        let reply = artifacts::upload(connection, header, Arc::new(rows), CHUNK_BYTES, drop).await;
+        reply.map(drop).map_err(with_context(what))
     }
 
     async fn perform(&mut self, actions: Vec<WorkerAction>) -> Result<()> {

@@ -176,6 +176,12 @@ impl SimWorker {
         }
     }
 
+    /// Makes the machine compute its benchmark work units, so that it passes a real spot check.
+    pub fn with_true_drills(mut self) -> Self {
+        self.secrets.computes_drills = true;
+        self
+    }
+
     /// Makes the machine's array tasks run programs whose durations lie in the given range of
     /// microseconds.
     pub fn with_programs(self, shortest: Micros, longest: Micros) -> Self {

@@ -25,6 +25,8 @@ pub(crate) struct Secrets {
     traces: BTreeMap<([u8; 20], u32, u32), Hash>,
     /// The machine's identity in verified jobs, if it accepts them.
     pub(super) participant: Option<Participant>,
+    /// Whether work units are really computed instead of being replaced by a hash.
+    pub(super) computes_drills: bool,
 }
 
 impl Secrets {
@@ -48,7 +50,11 @@ impl Secrets {
         }
         match task {
             Task::Drill(drill) => {
-                let digest = lie(drills::digest(&drill.seed), behaviour.lies_about_drills);
+                let truth = match self.computes_drills {
+                    true => drills::true_digest(&drill.workload, &drill.seed),
+                    false => drills::digest(&drill.seed),
+                };
+                let digest = lie(truth, behaviour.lies_about_drills);
                 self.digests.insert(drill.unit, digest);
                 let commitment =
                     drilling::commitment(&drill.unit, key, &digest, &salt(key, &drill.unit))
@@ -187,10 +193,13 @@ impl Secrets {
                 finding.into_iter().map(|kind| report(0, kind)).collect()
             }
             Task::RowChallenge(rows) => {
-                let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
+                let shown = match self.computes_drills {
+                    true => sha256(&[&drills::rows_artifact(&rows.workload, &rows.seed)]),
+                    false => sha256(&[b"rows", &rows.seed, key]),
+                };
                 vec![report(
                     0,
-                    Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }),
+                    Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown.into() }),
                 )]
             }
             Task::Deliver(deliver) => {

@@ -174,7 +174,8 @@ fn check_rejection(
 ) -> CheckResult {
     let cheat = job.script.cheat_of(job.machines[&machine]);
     ensure(HONEST, cheat.is_some() || !job.has_honest_majority, || {
-        format!("{job} rejects the honest machine {machine}")
+        let events: Vec<_> = first.seen.applied.events.iter().map(|of| &of.text).collect();
+        format!("{job} rejects the honest machine {machine}: {events:?}")
     })?;
     coverage.case(Case::FalseCheckCaught, cheat == Some(Cheat::FalseChecks));
     coverage.case(Case::MissingRecordsCaught, cheat == Some(Cheat::MissingRecords));
