@@ -209,6 +209,8 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
         .map(|owner| if owner.is_empty() { "self".to_owned() } else { hex::encode(owner) })
         .collect();
     output::note(&saves::describe(&job, &name));
+    // The earlier job's machine may be the best one on the market, or the only one.
+    client.wait_for_rental_end(&job).await?;
     let vault = array.custody.as_ref().map(|custody| custody.vault.clone()).unwrap_or_default();
     Ok(KeptDirectory { job: job.id.clone(), vault, cipher, trust, name })
 }

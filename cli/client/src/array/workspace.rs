@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The interval at which an ending workspace is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest wait for the end of a closed job's rental, which is kept longer only for verifiers.
+const RENTAL_END_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of bytes at the end of a workspace's log that are searched for a failed save.
 const LOG_TAIL_BYTES: u64 = 32 << 10;
 
@@ -54,6 +56,23 @@ impl Client {
             waited += POLL_INTERVAL;
         }
         self.job(id).await
+    }
+
+    /// Waits for at most 10 s until the machine that a closed job has rented is back on the market.
+    /// The ledger ends a rental one entry after the job's last lease.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn wait_for_rental_end(&self, job: &v1::Job) -> Result<()> {
+        let is_open = |of: &v1::Agreement| of.order == job.id && of.closed.is_empty();
+        let mut waited = Duration::ZERO;
+        while waited < RENTAL_END_TIMEOUT
+            && self.list_orders(job.owner.clone(), false).await?.agreements.iter().any(is_open)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            waited += POLL_INTERVAL;
+        }
+        Ok(())
     }
 
     /// Downloads the manifest of a job's save, and decrypts it if the job is encrypted. Its sizes are
