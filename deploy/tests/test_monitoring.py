@@ -107,11 +107,17 @@ def test_the_gateways_alerts_fire(network: Network, key: str) -> None:
             network.gateway(f"gateway set model --daily-budget {committed * 1.05:.9f}")
         return "GatewayBudgetLow" in firing()
 
+    def record_usage() -> bool:
+        """A full disk still takes the lines that fit into the last page of the usage log."""
+        network.fetch(7650, "v1/completions", key, COMPLETION)
+        return "GatewayStorageFails" in firing()
+
     with fires("GatewayBudgetLow"):
         until("the budget is nearly spent", tighten_budget)
+    network.gateway("gateway set model --daily-budget 1")
     with fires("GatewayStorageFails"):
         filler = fill(network.volume("gateway"))
-        network.fetch(7650, "v1/completions", key, COMPLETION)
+        until("a write has failed", record_usage)
     filler.unlink()
     network.gateway("gateway add --here --model model --name local")
     with fires("GatewayDown"):
