@@ -161,6 +161,8 @@ def test_an_expiring_certificate_fires_until_it_is_renewed(network: Network, pro
 def test_the_alerts_about_machines_fire(network: Network) -> None:
     with fires("WorkerDown", "JobsWithoutMachines"):
         network.signal("kill", *WORKERS)
+        # The job would otherwise rent the dead machines before the cluster has missed them.
+        until("all machines are offline", lambda: query(f'min(matrixai_machines{{status="offline"}}) == {len(WORKERS)}'))
         network.cli("job submit /examples/digits.toml")
     network.signal("start", *WORKERS)
 
