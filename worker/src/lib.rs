@@ -94,6 +94,9 @@ use std::{
 use streams::TaskStreams;
 use tokio::sync::watch;
 
+/// The path under which a process finds its own executable, even after an upgrade has replaced it.
+const OWN_PROGRAM: &str = "/proc/self/exe";
+
 /// The number of async runtime threads for network and disk I/O. Computation uses separate threads.
 const RUNTIME_THREADS: usize = 2;
 /// The maximum time to wait for running work at shutdown.

@@ -5,8 +5,7 @@
 use super::{
     failure::Failure,
     job::{ALL_E6, Job, hash},
-    language,
-    models::{self, files::OWN_PROGRAM},
+    language, models,
 };
 use crate::agent::Dispute;
 use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
@@ -70,7 +69,7 @@ async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
     };
     let mut machine = Computer::new(
         job.env.compute.concurrency() as usize,
-        TextRules::Process(OWN_PROGRAM.into()),
+        TextRules::Process(crate::OWN_PROGRAM.into()),
     );
     machine.device = job.env.devices.for_models();
     let mut player = Player::new(case, inputs, machine);

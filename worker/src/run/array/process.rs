@@ -29,8 +29,7 @@ pub(super) fn spawn_launcher(
 ) -> io::Result<(net::UnixStream, Child)> {
     let (ours, theirs) = net::UnixStream::pair()?;
     let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
-    // Use `/proc/self/exe`, which works even if the executable was replaced.
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(crate::OWN_PROGRAM);
     command
         .arg(LAUNCHER_SUBCOMMAND)
         .args(guest.then_some(GUEST))

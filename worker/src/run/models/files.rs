@@ -24,8 +24,6 @@ use std::{
 
 /// The name of the directories with sparse files. `layers` beside them holds those of images.
 const STAGES: &str = "model-stages";
-/// The path under which a process finds its own executable, even after an upgrade has replaced it.
-pub(in crate::run) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// Fetches the weights and any merged adapter as `job`, and the adapter and the texts as
 /// `adapter_reader`. The two differ if a buyer has its own adapter on a listed model.
@@ -56,7 +54,7 @@ pub(super) async fn fetch(
         ModelShape::Decoder(decoder) => decoder.vocabulary,
         ModelShape::Encoder(config) => config.vocabulary,
     };
-    let text = TextProcess::new(OWN_PROGRAM.into(), texts, vocabulary);
+    let text = TextProcess::new(crate::OWN_PROGRAM.into(), texts, vocabulary);
     Ok(ModelFiles { weights, merged_adapter, adapter, text: Some(Arc::new(text)) })
 }
 
