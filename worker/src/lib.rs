@@ -34,6 +34,7 @@ mod launcher;
 mod mailbox;
 mod mesh;
 mod metrics;
+mod own_program;
 mod owner;
 mod ready;
 mod referee;
@@ -93,9 +94,6 @@ use std::{
 };
 use streams::TaskStreams;
 use tokio::sync::watch;
-
-/// The path under which a process finds its own executable, even after an upgrade has replaced it.
-const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The number of async runtime threads for network and disk I/O. Computation uses separate threads.
 const RUNTIME_THREADS: usize = 2;

@@ -67,7 +67,7 @@ fn find() -> io::Result<DisputeFinding> {
         rounds.push(evidence);
     }
     let threads = crate::hardware::cores().min(THREADS_MAX) as usize;
-    let mut machine = Computer::new(threads, TextRules::Process(crate::OWN_PROGRAM.into()));
+    let mut machine = Computer::new(threads, TextRules::Process(crate::own_program::PATH.into()));
     judge(&case, &rounds, &mut machine, &mut Unthrottled).map_err(io::Error::other)
 }
 

@@ -69,7 +69,7 @@ async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
     };
     let mut machine = Computer::new(
         job.env.compute.concurrency() as usize,
-        TextRules::Process(crate::OWN_PROGRAM.into()),
+        TextRules::Process(crate::own_program::PATH.into()),
     );
     machine.device = job.env.devices.for_models();
     let mut player = Player::new(case, inputs, machine);

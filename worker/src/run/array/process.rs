@@ -29,7 +29,7 @@ pub(super) fn spawn_launcher(
 ) -> io::Result<(net::UnixStream, Child)> {
     let (ours, theirs) = net::UnixStream::pair()?;
     let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
-    let mut command = Command::new(crate::OWN_PROGRAM);
+    let mut command = Command::new(crate::own_program::PATH);
     command
         .arg(LAUNCHER_SUBCOMMAND)
         .args(guest.then_some(GUEST))

@@ -54,7 +54,7 @@ pub(super) async fn fetch(
         ModelShape::Decoder(decoder) => decoder.vocabulary,
         ModelShape::Encoder(config) => config.vocabulary,
     };
-    let text = TextProcess::new(crate::OWN_PROGRAM.into(), texts, vocabulary);
+    let text = TextProcess::new(crate::own_program::PATH.into(), texts, vocabulary);
     Ok(ModelFiles { weights, merged_adapter, adapter, text: Some(Arc::new(text)) })
 }
 
