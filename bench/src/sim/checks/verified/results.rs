@@ -175,14 +175,13 @@ fn check_rejection(
     let cheat = job.script.cheat_of(job.machines[&machine]);
     // A machine that was proven wrong elsewhere loses its pending disputes in every job. Other
     // checkers require that its conviction was just.
-    let was_proven_wrong = first.before.machine(machine).is_some_and(|row| row.proven_wrong());
-    ensure(HONEST, cheat.is_some() || was_proven_wrong || !job.has_honest_majority, || {
+    if cheat.is_none() && first.before.machine(machine).is_some_and(|row| row.proven_wrong()) {
+        return Ok(());
+    }
+    ensure(HONEST, cheat.is_some() || !job.has_honest_majority, || {
         let events: Vec<_> = first.seen.applied.events.iter().map(|of| &of.text).collect();
         format!("{job} rejects the honest machine {machine}: {events:?}")
     })?;
-    if was_proven_wrong && cheat.is_none() {
-        return Ok(());
-    }
     coverage.case(Case::FalseCheckCaught, cheat == Some(Cheat::FalseChecks));
     coverage.case(Case::MissingRecordsCaught, cheat == Some(Cheat::MissingRecords));
     if matches!(job.script.kind, JobKind::Program | JobKind::NoisyProgram) {
