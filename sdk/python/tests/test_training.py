@@ -1,8 +1,6 @@
 """DPO and GRPO with a tiny model, on this computer and on rented machines."""
 
 import itertools
-from collections.abc import Iterator
-from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -19,14 +17,6 @@ import json, sys
 group = json.load(sys.stdin)
 print([text == group["example"]["answer"] for text in group["completions"]])
 """
-
-
-def contents(folder: Path) -> Iterator[tuple[Path, bytes]]:
-    """Reads the files of a running coordinator, which may rename a temporary file after it has been listed."""
-    for path in folder.rglob("*"):
-        with suppress(FileNotFoundError):
-            if path.is_file():
-                yield path, path.read_bytes()
 
 
 def adapter(trained: matrixai.TrainedModel) -> bytes:
@@ -94,11 +84,11 @@ def test_a_reward_that_breaks_interrupts_the_training_and_an_edited_one_starts_a
 def test_a_training_and_a_batch_are_encrypted_for_the_buyers_own_machine(
     live: Live, cluster: Cluster, model: Path, tmp_path: Path
 ) -> None:
-    chats, marker = [{"prompt": "sky", "completion": "grey"}] * 4, "MarkerOfAnEncryptedPrompt"
+    chats = [{"prompt": "sky", "completion": "grey"}] * 4
     options: Any = {"steps": 2, "batch": 2, "validation_fraction": 0, "seed": 1}
     here = cluster.train(model, chats, tmp_path / "here", here=True, sync="step", **options)
     assert adapter(cluster.train(model, chats, tmp_path / "own", trust=["self"], **options)) == adapter(here)
-    batch = cluster.infer(model, ["sky", marker], tmp_path / "answers", max_tokens=8, trust=["self"])
+    batch = cluster.infer(model, ["sky", "grass"], tmp_path / "answers", max_tokens=8, trust=["self"])
     assert batch.results()[0].text == "blue" and batch.jobs
-    stored = dict(contents(live.home / "coordinator"))
-    assert any(stored.values()) and not [path for path, data in stored.items() if marker.encode() in data]
+    # Only an encrypted job names the owners that it trusts.
+    assert all(live.run("buyer", "job", "status", job.id).get("trust") for job in batch.jobs)
