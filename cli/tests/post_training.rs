@@ -7,7 +7,11 @@ use crate::{
     harness::{Cluster, machine::Machine, minor, needs, trainings::share},
     inference::random_model,
     language_models::{buyer, with_buyer},
-    steps::liar::{FalseShares, Forgery},
+    steps::{
+        fastest_worker,
+        liar::{FalseShares, Forgery},
+        submit_with_spare,
+    },
 };
 use serde_json::{Value, json};
 use std::{fs, process::Command};
@@ -121,16 +125,26 @@ fn the_reward_rises_and_the_adapter_survives_the_loss_of_a_machine() {
     cluster.assert_conserved();
 }
 
+/// The cheat is the only machine that trains. Beside faster machines it might be dealt no example in
+/// the steps that are checked, and would then escape (docs/design/trust-model.md).
 fn is_convicted_for_its_first_segment(forgery: Forgery) {
     let mut cluster = market(&["0.3"; 3]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let cheat = cluster.workers[2].text("machine");
+    let spare = fastest_worker(&cluster);
+    // Prices rise with the position, and the cheaper of a job's two machines trains.
+    let cheapest = usize::from(spare == 0);
+    let cheat = cluster.workers[cheapest].text("machine");
     let liar = FalseShares::new(cluster.addresses(), false).with(forgery);
-    Machine::take_over(&mut cluster, 2).serve(&runtime, liar);
+    Machine::take_over(&mut cluster, cheapest).serve(&runtime, liar);
     // The job has two checked steps, because the adapter is not yet old in step 0.
     let train = format!("{GRPO} --steps 32");
-    let receipt = buyer(&cluster, &format!("{train} --machines 3 --public --out redone")).unwrap();
-    assert!(adapter(&cluster, "redone") == trained_here(&cluster, &train).0);
+    let submitted = submit_with_spare(&cluster, &format!("{train} --machines 1 --public"), spare);
+    let job = submitted["job"].as_str().unwrap();
+    let closed =
+        cluster.follow(&hex::decode(job).unwrap(), "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(closed.state, "settled", "{}", closed.reason);
+    let receipt = buyer(&cluster, &format!("job result {job} --model redone")).unwrap();
+    assert!(adapter(&cluster, "redone") == trained_here(&cluster, &train).0, "{receipt}");
     let cheat_share = share(&receipt, &cheat);
     assert!(cheat_share["standing"] == "guilty" && minor(&cheat_share["paid"]) == 0, "{receipt}");
     assert_convicted(&cluster, &cheat);

@@ -97,22 +97,26 @@ fn an_adapter_of_an_uploaded_gguf_file_is_trained_over_tls() {
     }
 }
 
-/// Submits a job while the fastest machine is off the market, and offers that machine at the lowest
-/// price once the job has its members. The order then admits it as a replacement, however much the
-/// measured speeds of equal workers differ.
-fn submit_with_spare(cluster: &Cluster, options: &str) -> Value {
+/// Returns the position of the worker with the highest measured speed.
+pub(crate) fn fastest_worker(cluster: &Cluster) -> usize {
     let machines = cluster.run(&["market", "list", "--all"]);
     let speed = |machine: &&Value| {
         let mut speeds = machine["measured"].as_array().unwrap().iter();
         let speed = &speeds.find(|speed| speed["kernel"] == "fgemm").unwrap()["ops_per_s"];
         speed.as_u64().unwrap()
     };
-    let spare = machines.as_array().unwrap().iter().max_by_key(speed).unwrap();
-    let spare = spare["machine"].as_str().unwrap();
-    let position = cluster.workers.iter().position(|worker| worker.text("machine") == spare);
-    let key = format!("trainer-{}.key", position.unwrap() + 1);
+    let fastest = &machines.as_array().unwrap().iter().max_by_key(speed).unwrap()["machine"];
+    cluster.workers.iter().position(|worker| *fastest == worker.text("machine")).unwrap()
+}
+
+/// Submits a job while a worker is off the market, and offers that worker at the lowest price once
+/// the job has its members. If it is the fastest, the order then admits it as a replacement, however
+/// much the measured speeds of equal workers differ.
+pub(crate) fn submit_with_spare(cluster: &Cluster, train: &str, worker: usize) -> Value {
+    let spare = &cluster.workers[worker].text("machine");
+    let key = format!("trainer-{}.key", worker + 1);
     cluster.run(&["offer", "withdraw", spare, "--key", &key]);
-    let submitted = buyer(cluster, &format!("{TRAIN} {options} --detach")).unwrap();
+    let submitted = buyer(cluster, &format!("{train} --detach")).unwrap();
     let id = hex::decode(submitted["job"].as_str().unwrap()).unwrap();
     cluster.follow(&id, "it has two members", |job| job.shares.len() >= 2);
     cluster.run(&["offer", "make", spare, "--price", "0.5", "--by-hour", "--key", &key]);
@@ -124,7 +128,8 @@ fn the_weights_survive_the_loss_of_a_machine_and_of_the_aggregator() {
     const STEPS: u32 = 2_500;
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.3"; 4]);
-    let submitted = submit_with_spare(&cluster, &format!("--steps {STEPS} --machines 3"));
+    let train = format!("{TRAIN} --steps {STEPS} --machines 3");
+    let submitted = submit_with_spare(&cluster, &train, fastest_worker(&cluster));
     let job = submitted["job"].as_str().unwrap();
     let id = hex::decode(job).unwrap();
     let verified = |job: &Job| job.steps.as_ref().map_or(0, |steps| steps.verified_rounds);
@@ -156,7 +161,8 @@ fn a_replacement_continues_the_steps_of_the_only_computing_machine() {
     const STEPS: u32 = 2_000;
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.3"; 3]);
-    let submitted = submit_with_spare(&cluster, &format!("--steps {STEPS} --machines 1"));
+    let train = format!("{TRAIN} --steps {STEPS} --machines 1");
+    let submitted = submit_with_spare(&cluster, &train, fastest_worker(&cluster));
     let job = submitted["job"].as_str().unwrap();
     let id = hex::decode(job).unwrap();
     let running = cluster.follow(&id, "a segment is verified", |job| {
