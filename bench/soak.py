@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs many kinds of jobs at once on a cluster of containers, under a seeded schedule of faults, and checks that nothing is lost.
 
-    sudo python3 bench/soak.py MATRIXAI [--minutes 120] [--seed 1] [--out DIRECTORY]
+    sudo python3 bench/soak.py MATRIXAI [--minutes 120] [--seed 1] [--out DIRECTORY] [--heap-profile PROGRAM]
 
 It needs Docker, crun, busybox-static, libfaketime, nftables, iproute2, Prometheus, clang with wasi-libc, and the example
 `lying_coordinator`, which `cargo build --bins --examples` puts beside the binary. At any time, one coordinator and one worker may have a
@@ -10,6 +10,11 @@ worker returns under a new account every few minutes. The script prints its figu
 target. The directory keeps the timeline, the samples of resources, the metrics and the logs.
 
 The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMALLOC_ALLOW_THP=0, the samples show the memory that is in use.
+
+With --heap-profile, the second coordinator runs PROGRAM, a build with the Cargo feature `system-allocator`, and its clock never jumps. This
+needs libjemalloc-dev. In the directory coordinator-2, the following command then shows what has grown between two profiles:
+
+    jeprof --text --cum --base heap/EARLIER matrixai heap/LATER
 """
 
 import argparse
@@ -224,6 +229,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=120)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, help="a new directory for the timeline and the logs")
+    parser.add_argument("--heap-profile", type=Path, metavar="PROGRAM", help="profile the heap of one coordinator, which runs this program")
     args = parser.parse_args()
     home = args.out.resolve() if args.out else Path(tempfile.mkdtemp(prefix="soak-"))
     home.mkdir(exist_ok=not args.out)
@@ -232,7 +238,8 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     call("strip", "-o", home / "matrixai", args.binary)
     with contextlib.ExitStack() as stack:
-        soak = Soak(Cluster(home / "matrixai", args.binary.resolve().parent / "examples/lying_coordinator", home, stack), args.seed)
+        lying_coordinator = args.binary.resolve().parent / "examples/lying_coordinator"
+        soak = Soak(Cluster(home / "matrixai", lying_coordinator, home, stack, args.heap_profile), args.seed)
         soak.run(args.minutes)
         soak.check_ledger()
         figures = {"lies": soak.check_lies(args.minutes), "alerts": soak.check_alerts(), "growth": soak.growth(args.minutes)}

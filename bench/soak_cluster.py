@@ -22,10 +22,16 @@ COMMAND_TIMEOUT_S = 600
 until = partial(waiting.until, deadline_s=COMMAND_TIMEOUT_S, pause_s=1)
 # With these options of Docker, a worker can start containers of its own.
 NESTED_CONTAINERS = ["--cap-add=SYS_ADMIN", "--cap-add=NET_ADMIN", *(f"--security-opt={of}=unconfined" for of in ("seccomp", "apparmor", "systempaths"))]
+# jemalloc samples one allocation in every 16 KiB, and writes a profile after every 256 MiB that the process has allocated.
+HEAP_PROFILING = "prof:true,lg_prof_sample:14,lg_prof_interval:28,prof_prefix:/node/heap/profile"
 
 
 def call(*command: str | Path, stdin: bytes = b"") -> str:
     return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
+
+
+def shared_libraries(*files: str | Path) -> list[str]:
+    return [word for word in call("ldd", *files).split() if word.startswith("/") and not word.endswith(":")]
 
 
 def add_busybox(root: Path) -> None:
@@ -68,7 +74,7 @@ class Node:
 class Cluster:
     """Closing `stack` removes the containers, their network, their image and their disks. The logs stay in `home`."""
 
-    def __init__(self, binary: Path, lying_coordinator: Path, home: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(self, binary: Path, lying_coordinator: Path, home: Path, stack: contextlib.ExitStack, profiled: Path | None) -> None:
         self.binary, self.home, self.stack, self.name = binary, home, stack, f"matrixai-soak-{os.getpid()}"
         self.image = self.build_image()
         # This range is reserved for benchmarks (RFC 2544), and an internal network has no route to anything else.
@@ -81,7 +87,7 @@ class Cluster:
         self.addresses = ",".join(f"{node.address}:7600" for node in self.coordinators)
         call(binary, "certs", "ca", "--dir", home / "certs")
         self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
-        self.start_coordinators()
+        self.start_coordinators(profiled)
         self.front = self.start_lying_coordinator(lying_coordinator)
         self.start_workers()
 
@@ -96,7 +102,7 @@ class Cluster:
         crun = shutil.copy(str(shutil.which("crun")), root / "usr/bin")
         (faketime,) = glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         shutil.copy(faketime, root / "lib/libfaketime.so")
-        for library in [word for word in call("ldd", faketime, crun).split() if word.startswith("/") and not word.endswith(":")]:
+        for library in shared_libraries(faketime, crun):
             call("install", "-D", library, f"{root}{library}")
         add_busybox(self.home / "box")
         call("docker", "save", "--output", self.home / "box.tar", self.import_image(self.home / "box", f"{self.name}-box"))
@@ -127,18 +133,28 @@ class Cluster:
         self.stack.callback(call, "docker", "rm", "--force", node.container)
         self.stack.callback(call, "sh", "-c", 'docker logs "$0" > "$1" 2>&1', node.container, node.home / "log.txt")
 
-    def start_coordinators(self) -> None:
+    def start_coordinators(self, profiled: Path | None) -> None:
         for node in self.coordinators:
             key = call(self.binary, "coordinator", "key", "--data", node.home / "disk/data")
             call(self.binary, "certs", "node", key, "--dir", self.home / "certs", "--host", f"{node.address},{self.prefix}.1")
             for suffix in ("pem", "key"):
                 shutil.copy(self.home / f"certs/node-{key[:8]}.{suffix}", node.home / f"tls.{suffix}")
-            self.launch(node, f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key")
+            line = f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key"
+            self.launch(node, line, *(self.heap_profiler(node, profiled) if profiled and node is self.coordinators[1] else []))
         keys = [node.home / "disk/data/founding.key" for node in self.coordinators]
         until("the coordinators have started", lambda: all(node.starts() for node in self.coordinators))
         admins = " ".join(f"--admin {self.run('account key', key=name)['key']}" for name in ("first", "second"))
         founding = " ".join(f"--bootstrap-key {key}" for key in keys)
         self.run(f"cluster init --test --stake 0 --dispute 1min --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
+
+    def heap_profiler(self, node: Node, binary: Path) -> list[str]:
+        """Returns the options of Docker that run a node's `binary` on jemalloc. It replaces libfaketime, because the two deadlock at start-up."""
+        (jemalloc,) = glob("/usr/lib/*/libjemalloc.so.2")
+        (node.home / "heap").mkdir()
+        # This copy stays beside the profiles, which are useless without its symbols.
+        shutil.copy(binary, node.home / "matrixai")
+        volumes = [f"{node.home}/matrixai:/usr/bin/matrixai", *(f"{of}:{of}" for of in [jemalloc, *shared_libraries(jemalloc)])]
+        return [*(f"--volume={of}:ro" for of in volumes), f"--env=LD_PRELOAD={jemalloc}", f"--env=MALLOC_CONF={HEAP_PROFILING}"]
 
     def start_lying_coordinator(self, program: Path) -> subprocess.Popen[bytes]:
         """Lets the last coordinator lie to clients and workers, which from now on try it first. It still follows the log."""

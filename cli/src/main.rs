@@ -55,6 +55,7 @@ use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
 
 /// The global allocator. Envelopes and replies are allocated on one thread and freed on another,
 /// thousands of times a second, which made the system allocator a top entry in profiles.
+#[cfg(not(feature = "system-allocator"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
