@@ -14,7 +14,7 @@ The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMA
 With --heap-profile, the second coordinator runs PROGRAM, a build with the Cargo feature `system-allocator`, and its clock never jumps. This
 needs libjemalloc-dev. In the directory coordinator-2, the following command then shows what has grown between two profiles:
 
-    jeprof --text --cum --base heap/EARLIER matrixai heap/LATER
+    jeprof --text --cum --base heap/EARLIER "$PWD/matrixai" heap/LATER
 """
 
 import argparse

@@ -151,10 +151,10 @@ class Cluster:
         """Returns the options of Docker that run a node's `binary` on jemalloc. It replaces libfaketime, because the two deadlock at start-up."""
         (jemalloc,) = glob("/usr/lib/*/libjemalloc.so.2")
         (node.home / "heap").mkdir()
-        # This copy stays beside the profiles, which are useless without its symbols.
-        shutil.copy(binary, node.home / "matrixai")
-        volumes = [f"{node.home}/matrixai:/usr/bin/matrixai", *(f"{of}:{of}" for of in [jemalloc, *shared_libraries(jemalloc)])]
-        return [*(f"--volume={of}:ro" for of in volumes), f"--env=LD_PRELOAD={jemalloc}", f"--env=MALLOC_CONF={HEAP_PROFILING}"]
+        # The program has the same path in the container as on the host, because jeprof finds its symbols by that path.
+        files = [shutil.copy(binary, node.home / "matrixai"), jemalloc, *shared_libraries(jemalloc)]
+        env = [f"PATH={node.home}", f"LD_PRELOAD={jemalloc}", f"MALLOC_CONF={HEAP_PROFILING}"]
+        return [*(f"--volume={of}:{of}:ro" for of in files), *(f"--env={of}" for of in env)]
 
     def start_lying_coordinator(self, program: Path) -> subprocess.Popen[bytes]:
         """Lets the last coordinator lie to clients and workers, which from now on try it first. It still follows the log."""
