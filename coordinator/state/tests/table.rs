@@ -65,6 +65,7 @@ scenarios![
     inference_serving,
     inference_verifiers,
     interactive,
+    interactive_evictions,
     interactive_rentals,
     verifier_queries,
     forms,

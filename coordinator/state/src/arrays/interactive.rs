@@ -6,7 +6,7 @@
 //! A job that has ordered a machine is *dedicated*: it runs only on the rentals of that order
 //! (`arrays/tenancy.rs`), and ends when the order can supply no more.
 
-use super::{close, grace, lease, renting};
+use super::{close, grace, lease, matching, renting};
 use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
 impl State {
@@ -43,6 +43,9 @@ fn ending(state: &State, job: JobId) -> Option<(CloseReason, &'static str)> {
     if let Some((_, lease)) = state.array_leases(job).next() {
         lease.ends_ms()?;
         let machine = state.machines.get(&lease.machine);
+        if machine.is_some_and(|machine| matching::has_withdrawn(state, machine, row)) {
+            return Some((CloseReason::Seller, "Its machine no longer provides what it needs."));
+        }
         let reason = if machine.is_some_and(|machine| !grace::has_time(state, machine, &row.spec)) {
             "Its rental has ended."
         } else {

@@ -194,6 +194,15 @@ pub(super) fn is_large_enough(
     concurrency_on(needs.spec, machine, capacity) > 0
 }
 
+/// Returns whether a machine that has leased a job now declares that it cannot run it, for example
+/// because its containers have stopped working. The job's query is ignored, since the buyer chooses it.
+pub(super) fn has_withdrawn(state: &State, machine: &MachineRow, array: &ArrayRow) -> bool {
+    let needs = array.requirements();
+    state.arrays.capacities.get(&machine.id).is_some_and(|capacity| {
+        !allows(state, &needs, machine) || !is_large_enough(&needs, machine, capacity)
+    })
+}
+
 /// Returns whether a machine has failed a job's leases too often, or the job's program does not
 /// work there.
 pub(super) fn has_failed(state: &State, job: JobId, machine: MachineId) -> bool {

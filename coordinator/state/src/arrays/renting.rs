@@ -6,6 +6,7 @@ use crate::custody::encryption;
 use crate::{
     agreements::ending,
     catalog::royalties,
+    closing::CloseReason,
     command::market::{CancelOrder, EndAgreement, PlaceOrder},
     context::Context,
     ids::{AccountId, AgreementId, JobId, OrderId},
@@ -51,11 +52,18 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
         return;
     }
     encryption::release(state, job);
+    // A machine that evicts a workspace must not earn the rest of its minute or hour.
+    let was_evicted =
+        state.arrays.rows.get(&job).is_some_and(|row| row.closed == Some(CloseReason::Seller));
     for agreement in rented {
         state.arrays.rentals.remove(&(job, agreement));
-        // If the rental agreement has already ended, the command is refused, and that refusal is
-        // ignored.
-        ending::end(state, ctx, owner, &EndAgreement { agreement });
+        if was_evicted {
+            ending::close(state, ctx, agreement, CloseReason::MachinesFailed);
+        } else {
+            // If the rental agreement has already ended, the command is refused, and that refusal
+            // is ignored.
+            ending::end(state, ctx, owner, &EndAgreement { agreement });
+        }
     }
 }
 
