@@ -4,7 +4,10 @@
 
 mod resources;
 
-use crate::harness::{Cluster, PROGRAM, Process};
+use crate::{
+    harness::{Cluster, PROGRAM, Process, minor},
+    language_models::{buyer, with_buyer},
+};
 use serde_json::Value;
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
@@ -521,6 +524,25 @@ fn machines_that_fail_every_task_are_at_fault() {
         (&"machines_failed".into(), &"provider".into()),
         "{closed}"
     );
+}
+
+#[test]
+fn a_rented_machine_that_cannot_store_the_job_is_not_paid() {
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"]);
+    // `--budget` only rents machines that bill by the second.
+    let machine = cluster.workers[0].text("machine");
+    cluster.run(&["offer", "make", &machine, "--price", "0.5", "--key", "trainer-1.key"]);
+    // Every download now fails with an error of the file system, as it does on a full disk.
+    let downloads = cluster.home.path().join("worker-1/data/artifacts/partial");
+    fs::remove_dir_all(&downloads).unwrap();
+    fs::write(&downloads, "no folder").unwrap();
+    let balance = || minor(&buyer(&cluster, "account show").unwrap()["balance"]);
+    let before = balance();
+    let line = "run --key buyer.key --budget 1 --yes --input job.toml -- true";
+    let (_, message) = cluster.attempt(&line.split(' ').collect::<Vec<_>>()).unwrap_err();
+    assert!(message.contains("Nothing was charged"), "{message}");
+    assert_eq!(balance(), before);
 }
 
 /// Returns the output of `job output`.

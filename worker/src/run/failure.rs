@@ -20,8 +20,8 @@ pub(super) enum Failure {
     LostInput(ArtifactError),
     /// An error that is this machine's fault.
     Internal(String),
-    /// A container or a launcher did not start through this machine's fault, before any code of the
-    /// job had run here.
+    /// This machine could not store a job's bundle, or start its container or launcher, before any
+    /// code of the job had run here.
     CannotStart(String),
     /// The machines of a gang cannot connect to each other, so none of its tasks has started here.
     Unreachable(String),
@@ -43,6 +43,12 @@ impl Failure {
             ArtifactError::Disk(error) => Self::internal(error),
             error => Self::LostInput(error),
         }
+    }
+
+    /// Turns the machine's own fault into one that refunds the renter, because none of the lease's
+    /// code has run.
+    pub(super) fn before_start(self) -> Self {
+        if let Self::Internal(reason) = self { Self::CannotStart(reason) } else { self }
     }
 
     pub(super) fn internal(reason: impl fmt::Display) -> Self {

@@ -67,7 +67,8 @@ pub(super) async fn acquire(
     let prepared = match &*cached {
         Some(prepared) => Arc::clone(prepared),
         None => {
-            let bundle = job.fetch_decrypted(DataRole::Bundle, &hash, BUNDLE_BYTES_MAX).await?;
+            let bundle = job.fetch_decrypted(DataRole::Bundle, &hash, BUNDLE_BYTES_MAX).await;
+            let bundle = bundle.map_err(Failure::before_start)?;
             let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
                 .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
             let salt = bundle.salt.clone();
