@@ -75,6 +75,18 @@ impl Ladder {
         }
     }
 
+    /// Merges even a short buffer. No search does that for a query without orders, whose buffer would
+    /// otherwise grow to its limit however few offers the query accepts.
+    pub(super) fn compact(
+        &mut self,
+        live_max: usize,
+        is_current: impl Fn(Rank, SlotHandle) -> bool,
+    ) {
+        if self.buffered.len() >= live_max.saturating_mul(2).max(PURGE_SIZE_MIN) {
+            self.sort(live_max, is_current);
+        }
+    }
+
     fn sort(&mut self, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
         self.sorted_bound = better(self.sorted_bound, self.best.take());
         self.sorted
@@ -154,5 +166,22 @@ fn better(one: Option<Money>, other: Option<Money>) -> Option<Money> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
         _ => one.or(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compacting_bounds_the_buffer_of_an_offer_that_keeps_returning() {
+        let rank = Rank { price: Money::ZERO, sequence: 1 };
+        let mut ladder = Ladder::default();
+        for _ in 0..BUFFERED_MAX {
+            ladder.insert(rank, SlotHandle { slot: 7, stamp: 0 }, 1, |_, _| true);
+            ladder.compact(1, |_, _| true);
+        }
+        assert!(ladder.buffered.capacity() <= PURGE_SIZE_MIN);
+        assert_eq!(ladder.best(|_, _| true), Some((rank, 7)));
     }
 }

@@ -97,9 +97,11 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                 && query.generation == *generation
                 && let SearchStrategy::Narrow { ladder, members } = &mut query.strategy
             {
-                ladder.insert(rank, handle, *members, |rank, handle| {
-                    offer_is_current(asks, rank, handle)
-                });
+                let is_current = |rank, handle| offer_is_current(asks, rank, handle);
+                ladder.insert(rank, handle, *members, is_current);
+                if query.orders == 0 {
+                    ladder.compact(*members, is_current);
+                }
             }
         }
     }
