@@ -157,4 +157,7 @@ fn an_unchecked_program_succeeds_unless_a_check_is_required() {
     let ended = running.wait_with_output().unwrap();
     let notes = String::from_utf8(ended.stderr).unwrap();
     assert!(ended.status.code() == Some(1) && notes.contains("are not verified"), "{notes}");
+    let printed = String::from_utf8(ended.stdout).unwrap();
+    let result: Value = printed.lines().last().unwrap().parse().unwrap();
+    assert_eq!(result["error"]["code"], "unchecked", "{result}");
 }

@@ -178,6 +178,9 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             value["fetched"] = fetched;
         }
         value["status"] = status.into();
+        if let Err(unchecked) = &checked {
+            value["error"] = crate::error::to_json(unchecked);
+        }
         value["results"] = records::results(&client, id).await?;
         output::json(&value);
     }
