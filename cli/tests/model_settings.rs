@@ -77,6 +77,14 @@ fn a_template_file_for_tools_reaches_rented_machines_and_proofs() {
     let usage = |name: &str| responses(&cluster.home.path().join(name))["tools"]["usage"].clone();
     assert_eq!(usage("rented"), usage("listed"));
     cluster.run(&["proof", "verify", "rented", "--all"]);
+
+    // A record that too few coordinators have signed is completed by the next run.
+    let mut jobs = fs::read_dir(cluster.home.path().join("rented/proof/jobs")).unwrap();
+    fs::write(jobs.next().unwrap().unwrap().path().join("proof/signatures.json"), "{}").unwrap();
+    let (_, refusal) = cluster.attempt(&["proof", "verify", "rented", "--quick"]).unwrap_err();
+    assert!(refusal.contains("not a majority"), "{refusal}");
+    buyer(&cluster, "infer --out rented").unwrap();
+    cluster.run(&["proof", "verify", "rented", "--quick"]);
 }
 
 #[test]

@@ -20,12 +20,12 @@ use matrixai_client::{
     format::{count, short_id},
     inference::InferenceSource,
     money::units,
-    proof::{RecordKind, SignedRecord},
+    proof::{RecordKind, SignedRecord, TrustAnchor},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::array::Work;
 use serde::Serialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 /// The number of times that the missing sequences are submitted in one run.
 const ROUNDS_MAX: usize = 3;
@@ -143,8 +143,11 @@ impl<'a> BatchRun<'a> {
         let mut receipts = batch.journal.answers.values().flat_map(|answer| &answer.stages);
         let is_concluded =
             directory.join(BUNDLE).exists() && !receipts.any(|of| rejected.contains(&of.machine));
-        if JobState::of(&job).is_open() || is_concluded {
+        if JobState::of(&job).is_open() {
             return Ok(());
+        }
+        if is_concluded {
+            return self.complete_signatures(&job, &directory).await;
         }
         while checks_of(&job).open > 0 {
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -163,16 +166,33 @@ impl<'a> BatchRun<'a> {
         if !job.reason.is_empty() {
             (self.buyer.notify)(&format!("Job {} has ended. {}", short_id(&job.id), job.reason));
         }
-        SignedRecord::collect(
-            &self.buyer.client.open_model_job(&job).await?.0,
-            &job.id,
-            RecordKind::Inference,
-        )
-        .await?
-        .write(&directory)?;
+        let record = self.signed_record(&job).await?;
+        if let Err(error) = record.check(&TrustAnchor::default()) {
+            (self.buyer.notify)(&format!(
+                "Run `matrixai infer` with the same --out again to collect more signatures for the \
+                 proof. With the current ones, {error:#}."
+            ));
+        }
+        record.write(&directory)?;
         // The bundle comes last, because it marks the job as concluded.
         let bundle = self.buyer.bundle_of(&job).await?;
         replace(&directory.join(BUNDLE), &bundle).map(drop).map_err(|error| batch.failed(error))
+    }
+
+    async fn signed_record(&self, job: &v1::Job) -> Result<SignedRecord> {
+        let (client, _) = self.buyer.client.open_model_job(job).await?;
+        SignedRecord::collect(&client, &job.id, RecordKind::Inference).await
+    }
+
+    /// Replaces a saved record that too few coordinators have signed, if a majority signs it now.
+    /// The answers do not depend on it, so the batch continues if the record is not available.
+    async fn complete_signatures(&self, job: &v1::Job, directory: &Path) -> Result<()> {
+        let has_majority = |record: &SignedRecord| record.check(&TrustAnchor::default()).is_ok();
+        if SignedRecord::read(directory, RecordKind::Inference).is_ok_and(|of| has_majority(&of)) {
+            return Ok(());
+        }
+        let record = self.signed_record(job).await.ok().filter(has_majority);
+        record.map_or(Ok(()), |record| record.write(directory))
     }
 
     /// Uploads the model and submits an array job for the missing sequences, without waiting for

@@ -219,7 +219,8 @@ pub async fn save_training_records(client: &Client, directory: &Path) -> Result<
         wait_until_closed(client, job).await?;
         let target = job_directory(directory, job);
         let (client, _) = client.open_model_job(&client.job(job).await?).await?;
-        SignedRecord::collect(&client, job, RecordKind::Inference).await?.write(&target)?;
+        let record = SignedRecord::collect_for_proof(&client, job, RecordKind::Inference).await?;
+        record.write(&target)?;
         replace(&target.join(BUNDLE), &bundle).map_err(|error| write_error(directory, error))?;
     }
     Ok(jobs.into_iter().collect())

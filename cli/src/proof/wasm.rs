@@ -56,7 +56,7 @@ impl WasmReceipt<'_> {
             )
             .named("no_proof"));
         }
-        let signed = SignedRecord::collect(client, job, RecordKind::Inference).await?;
+        let signed = SignedRecord::collect_for_proof(client, job, RecordKind::Inference).await?;
         let record: v1::InferenceRecord = signed.job()?;
         let earlier = SignedRecord::read(self.0, RecordKind::Inference)
             .and_then(|of| of.job::<v1::InferenceRecord>());

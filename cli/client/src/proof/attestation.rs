@@ -6,7 +6,7 @@
 //! verifying user must name the keys to trust.
 
 use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
-use crate::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
+use crate::{Client, Notice, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_encryption::HashMask;
 use matrixai_proto::{
@@ -129,6 +129,19 @@ impl SignedRecord {
         }
         let most_signed = records.into_iter().max_by_key(|of| of.signatures.len());
         Ok(most_signed.unwrap_or_else(|| unsigned(&first.payload)))
+    }
+
+    /// Works like [`Self::collect`], and tells the client's observer if too few coordinators have
+    /// signed. That is not an error, because those of the genesis may have been replaced.
+    ///
+    /// # Errors
+    /// Fails like [`Self::collect`].
+    pub async fn collect_for_proof(client: &Client, job: &[u8], kind: RecordKind) -> Result<Self> {
+        let signed = Self::collect(client, job, kind).await?;
+        if let Err(error) = signed.check(&TrustAnchor::default()) {
+            client.observer().notice(Notice::TooFewSignatures(error));
+        }
+        Ok(signed)
     }
 
     /// Reads the record from the subdirectory `proof` of a directory.

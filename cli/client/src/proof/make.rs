@@ -1,7 +1,7 @@
 //! Downloads the model and proof of a settled training job into a directory.
 
 use super::{
-    attestation::{RecordKind, SignedRecord, TrustAnchor},
+    attestation::{RecordKind, SignedRecord},
     directory::{ModelDirectory, PICTURE, RECEIPT, evidence_path},
     initial_weights,
     model::{HubAccess, ProvenModel, metadata_evidence},
@@ -74,11 +74,8 @@ pub async fn make_with_local_weights(
     let client = &client.open_model_job(job).await?.0;
     let (directory, signed) = (
         ModelDirectory(directory.to_owned()),
-        SignedRecord::collect(client, &job.id, RecordKind::Training).await?,
+        SignedRecord::collect_for_proof(client, &job.id, RecordKind::Training).await?,
     );
-    if let Err(error) = signed.check(&TrustAnchor::default()) {
-        client.observer().notice(Notice::TooFewSignatures(error));
-    }
     let transcript = transcript::of(&signed)?;
     let language = transcript.context.spec.language();
     if language.is_some() {
