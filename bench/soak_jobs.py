@@ -10,7 +10,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from soak_cluster import COMMAND_TIMEOUT_S, ROOT, Cluster, CommandError, call
+from soak_cluster import (
+    COMMAND_TIMEOUT_S,
+    COORDINATORS,
+    ROOT,
+    Cluster,
+    CommandError,
+    call,
+    until,
+)
 
 TASKS = 4
 TRAINING = "train --data example:stories --layers 1 --width 32 --heads 2 --inner 64 --steps 12 --batch 4 --sync step --seed 1"
@@ -120,7 +128,13 @@ class Jobs:
     def table(self, turn: int) -> None:
         """The beacon seeds each job, so there is no reference, and the whole proof is recomputed instead."""
         job, out = self.cluster.run("job submit digits.toml --wait", key="table")["job"], self.home / f"table-{turn}"
-        self.cluster.run(f"proof make --job {job} {out}", key="table")
+
+        def is_signed() -> bool:
+            self.cluster.run(f"proof make --job {job} {out}", key="table")
+            return 2 * len(json.loads((out / "proof/signatures.json").read_text())) > COORDINATORS
+
+        # Only two coordinators sign while one replays its log and another has a fault. The command then asks to be repeated.
+        until(f"a majority has signed the record of {job}", is_signed)
         expect(self.cluster.run(f"proof verify --all {out}", key="table")["holds"], True)
         shutil.rmtree(out)
 
@@ -140,6 +154,11 @@ class Jobs:
         job = self.cluster.run(f"rent {RENT} {BOX} --detach", key="workspace")["job"]
         try:
             self.cluster.run(f"ssh {job} --", f"echo {turn} >> /data/turns", key="workspace")
+        except CommandError as error:
+            # A full disk can end a workspace, which the ledger must then blame on its provider.
+            if error.code == "job_closed" and self.cluster.run(f"job show {job}", key="workspace")["fault"] == "provider":
+                raise CommandError("machines_failed", str(error)) from error
+            raise
         finally:
             stopped = self.cluster.run(f"stop {job}", key="workspace")
         if not stopped.get("unsaved_volumes"):
