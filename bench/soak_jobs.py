@@ -133,7 +133,7 @@ class Jobs:
             self.cluster.run(f"proof make --job {job} {out}", key="table")
             return 2 * len(json.loads((out / "proof/signatures.json").read_text())) > COORDINATORS
 
-        # Only two coordinators sign while one replays its log and another has a fault. The command then asks to be repeated.
+        # A restarted coordinator may still be unable to sign when the next one has a fault. The command then asks to be repeated.
         until(f"a majority has signed the record of {job}", is_signed)
         expect(self.cluster.run(f"proof verify --all {out}", key="table")["holds"], True)
         shutil.rmtree(out)
