@@ -45,6 +45,7 @@ scenarios![
     gpu_machines,
     gpus,
     outages,
+    failed_rentals,
     failed_starts,
     interrupted,
     jobs,

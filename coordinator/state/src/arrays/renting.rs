@@ -1,7 +1,7 @@
 //! Machines that are rented for a single array job. The job has its own order, which ends with the
 //! job, as do all agreements that it produced.
 
-use super::{lease, verification};
+use super::{failed_starts, lease, verification};
 use crate::custody::encryption;
 use crate::{
     agreements::ending,
@@ -52,18 +52,32 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
         return;
     }
     encryption::release(state, job);
-    // A machine that evicts a workspace must not earn the rest of its minute or hour.
-    let was_evicted =
-        state.arrays.rows.get(&job).is_some_and(|row| row.closed == Some(CloseReason::Seller));
     for agreement in rented {
         state.arrays.rentals.remove(&(job, agreement));
-        if was_evicted {
+        if has_failed_job(state, job, agreement) {
             ending::close(state, ctx, agreement, CloseReason::MachinesFailed);
         } else {
             // If the rental agreement has already ended, the command is refused, and that refusal
             // is ignored.
             ending::end(state, ctx, owner, &EndAgreement { agreement });
         }
+    }
+}
+
+/// Returns whether a rented machine has evicted its workspace, or has only failed at a job that was not the buyer's fault.
+/// Such a machine must not earn the rest of its minute or hour.
+fn has_failed_job(state: &State, job: JobId, agreement: AgreementId) -> bool {
+    let Some(rental) = state.agreements.get(&agreement) else { return false };
+    match state.arrays.rows.get(&job).and_then(|row| row.closed) {
+        Some(CloseReason::Seller) => true,
+        Some(CloseReason::Completed | CloseReason::MachinesFailed) => {
+            let member = state.arrays.members.get(&(job, rental.machine));
+            member.is_some_and(|member| member.failures > 0)
+                && rental.started_ms.is_some_and(|since_ms| {
+                    !failed_starts::has_served(state, job, rental.machine, since_ms)
+                })
+        }
+        _ => false,
     }
 }
 
