@@ -406,7 +406,7 @@ impl<S: LogStore> Node<S> {
     }
 
     /// Returns the highest index that the caller may get.
-    fn delivery_limit(&self) -> u64 {
+    pub fn delivery_limit(&self) -> u64 {
         self.effective_index().min(self.certified_limit())
     }
 

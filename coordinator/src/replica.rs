@@ -26,6 +26,7 @@ mod actions;
 mod applier;
 mod applying;
 mod barriers;
+mod catch_up;
 pub mod compaction;
 mod cycle;
 mod disk;
@@ -43,6 +44,7 @@ use crate::{
     reads::ReadQueue,
 };
 use barriers::Barriers;
+use catch_up::CatchUp;
 use compaction::Compaction;
 use disk::DiskHealth;
 use matrixai_consensus::{Committed, LogStore, Node, ProposeError, wire};
@@ -99,6 +101,7 @@ pub struct Replica<S: LogStore> {
     compaction: Compaction,
     disk: DiskHealth,
     barriers: Barriers,
+    catch_up: CatchUp,
     /// The index at which the leader has asked all voters for a snapshot.
     snapshot_due: Option<u64>,
     /// Whether anything was proposed since the last cycle, and the numbers of the in-flight writes
@@ -129,6 +132,7 @@ impl<S: LogStore> Replica<S> {
         Self {
             compaction,
             barriers: Barriers::default(),
+            catch_up: CatchUp::default(),
             snapshot_due: None,
             disk: DiskHealth::default(),
             proposed: false,
@@ -294,6 +298,8 @@ impl<S: LogStore> Replica<S> {
             self.work.push(Io::RefuseRead { reader, reason: ReadRefusal::TimedOut });
         }
         let status = self.node.status();
+        let available = (status.leader != 0).then(|| self.node.delivery_limit());
+        self.catch_up.observe(self.views.applied, available, now);
         let progress = self.node.progress();
         self.event(
             Event::Members { members: status.members, progress, commit: status.commit },

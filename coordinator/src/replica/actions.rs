@@ -1,6 +1,6 @@
 //! Translates the core's actions into consensus operations and I/O requests.
 
-use super::{Io, Replica};
+use super::{CatchUp, Io, Replica};
 use crate::core::{Action, Event, Reply};
 use matrixai_consensus::{LogStore, Node, ProposeError};
 use std::collections::VecDeque;
@@ -27,7 +27,9 @@ impl<S: LogStore> Replica<S> {
                     self.work.push(Io::Relay { leader: self.raft_status.leader, envelope })
                 }
                 Action::ChangeMembers(change) => self.change_members(change, now),
-                Action::Complain(leader) => self.node.complain(leader),
+                Action::Complain(leader) => {
+                    self.node.complain(leader.filter(|_| self.catch_up == CatchUp::Done))
+                }
                 Action::TransferLeader { to } => match self.node.transfer_leader(to) {
                     Ok(()) => tracing::info!(to, "transferring leadership"),
                     Err(error) => {

@@ -89,6 +89,20 @@ fn commits_continue_while_the_applier_is_slow_and_replies_wait() {
 }
 
 #[test]
+fn a_restarted_coordinator_has_caught_up_only_once_it_has_applied_its_log() {
+    let (mut cluster, leader) = cluster_with_leader();
+    let follower = cluster.other(leader);
+    entries(&mut cluster, leader, 5);
+    cluster.restart(follower);
+    cluster.hold_applier(follower, true);
+    cluster.advance(5_000);
+    assert!(matches!(cluster.replica(follower).catch_up, CatchUp::Replaying { .. }));
+    cluster.hold_applier(follower, false);
+    cluster.advance(200);
+    assert_eq!(cluster.replica(follower).catch_up, CatchUp::Done);
+}
+
+#[test]
 fn a_stalled_applier_causes_refusals_with_bounded_memory() {
     let (mut cluster, leader) = cluster_with_leader();
     cluster.hold_applier(leader, true);
