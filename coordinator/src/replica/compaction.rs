@@ -30,11 +30,11 @@ pub struct CompactionPolicy {
 }
 
 impl Default for CompactionPolicy {
-    /// Takes a snapshot every 256 MiB or 500,000 entries, so that a restart replays for seconds
+    /// Takes a snapshot every 256 MiB or 50,000 entries, so that a restart replays for seconds
     /// rather than minutes. The 20,000 retained entries cover seconds on a busy cluster and minutes
     /// on a quiet one.
     fn default() -> Self {
-        Self { log_bytes: 256 << 20, log_entries: 500_000, tail_entries: 20_000 }
+        Self { log_bytes: 256 << 20, log_entries: 50_000, tail_entries: 20_000 }
     }
 }
 
