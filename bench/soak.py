@@ -11,10 +11,8 @@ target. The directory keeps the timeline, the samples of resources, the metrics 
 
 The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMALLOC_ALLOW_THP=0, the samples show the memory that is in use.
 
-With --heap-profile, the second coordinator runs PROGRAM, a build with the Cargo feature `system-allocator`, and its clock never jumps. This
-needs libjemalloc-dev. In the directory coordinator-2, the following command then shows what has grown between two profiles:
-
-    jeprof --text --cum --base heap/EARLIER "$PWD/matrixai" heap/LATER
+With --heap-profile, the second coordinator and the second worker run PROGRAM, a build with the Cargo feature `system-allocator`, and their
+clocks never jump. This needs libjemalloc-dev. heap_growth.py then shows what has grown between two of their profiles.
 """
 
 import argparse
@@ -229,7 +227,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=120)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, help="a new directory for the timeline and the logs")
-    parser.add_argument("--heap-profile", type=Path, metavar="PROGRAM", help="profile the heap of one coordinator, which runs this program")
+    parser.add_argument("--heap-profile", type=Path, metavar="PROGRAM", help="profile the heaps of one coordinator and one worker, which run this program")
     args = parser.parse_args()
     home = args.out.resolve() if args.out else Path(tempfile.mkdtemp(prefix="soak-"))
     home.mkdir(exist_ok=not args.out)
@@ -242,7 +240,8 @@ def main() -> None:
         soak = Soak(Cluster(home / "matrixai", lying_coordinator, home, stack, args.heap_profile), args.seed)
         soak.run(args.minutes)
         soak.check_ledger()
-        figures = {"lies": soak.check_lies(args.minutes), "alerts": soak.check_alerts(), "growth": soak.growth(args.minutes)}
+        figures: dict[str, Any] = {"lies": soak.check_lies(args.minutes), "alerts": soak.check_alerts(), "growth": soak.growth(args.minutes)}
+        figures["repeated_proofs"] = soak.jobs.repeated_proofs
     print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, **figures, "violations": soak.violations}, indent=1))
     sys.exit(bool(soak.violations))
 

@@ -89,7 +89,7 @@ class Cluster:
         self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
         self.start_coordinators(profiled)
         self.front = self.start_lying_coordinator(lying_coordinator)
-        self.start_workers()
+        self.start_workers(profiled)
 
     def build_image(self) -> str:
         root = self.home / "image"
@@ -153,7 +153,7 @@ class Cluster:
         (node.home / "heap").mkdir()
         # The program has the same path in the container as on the host, because jeprof finds its symbols by that path.
         files = [shutil.copy(binary, node.home / "matrixai"), jemalloc, *shared_libraries(jemalloc)]
-        env = [f"PATH={node.home}", f"LD_PRELOAD={jemalloc}", f"MALLOC_CONF={HEAP_PROFILING}"]
+        env = [f"PATH={node.home}:/usr/bin:/bin", f"LD_PRELOAD={jemalloc}", f"MALLOC_CONF={HEAP_PROFILING}"]
         return [*(f"--volume={of}:{of}:ro" for of in files), *(f"--env={of}" for of in env)]
 
     def start_lying_coordinator(self, program: Path) -> subprocess.Popen[bytes]:
@@ -176,11 +176,12 @@ class Cluster:
         self.stack.callback(process.kill)
         return process
 
-    def start_workers(self) -> None:
+    def start_workers(self, profiled: Path | None) -> None:
         for node in self.workers:
             self.create_owner(node)
             line = f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25 --programs renters"
-            self.launch(node, line, *NESTED_CONTAINERS, *(self.falsified_programs() if node is self.liar else []))
+            profiler = self.heap_profiler(node, profiled) if profiled and node is self.workers[1] else []
+            self.launch(node, line, *NESTED_CONTAINERS, *profiler, *(self.falsified_programs() if node is self.liar else []))
         for node in self.workers:
             self.offer(node)
         until("all machines are measured", lambda: len(self.run("offer list", key="first")) == WORKERS)
@@ -220,6 +221,9 @@ class Cluster:
 
     def run(self, line: str, *last: str, key: str) -> Any:
         """Runs a command as the account `key`, and returns the last JSON value that it prints. Raises CommandError if it fails."""
+        return self.run_with_stderr(line, *last, key=key)[0]
+
+    def run_with_stderr(self, line: str, *last: str, key: str) -> tuple[Any, str]:
         command = [str(self.binary), "--output=json", f"--key={self.home}/{key}.key", *line.split(), *last]
         try:
             done = subprocess.run(command, cwd=self.home, env=self.env, input="", capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
@@ -229,4 +233,4 @@ class Cluster:
         if done.returncode:
             code = value.get("error", {}).get("code", f"exit {done.returncode}") if isinstance(value, dict) else f"exit {done.returncode}"
             raise CommandError(code, f"{line}: {done.stderr[-600:]}", value)
-        return value
+        return value, done.stderr

@@ -58,6 +58,7 @@ def outputs(job: Any) -> list[str]:
 class Jobs:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.home = cluster, cluster.home
+        self.repeated_proofs = 0
         kinds = [self.array, self.verified, self.wasm, self.encrypted, self.training, self.inference, self.table, self.volume, self.workspace, self.gateway]
         self.kinds: dict[str, Callable[[int], None]] = {kind.__name__: kind for kind in kinds}
         for buyer in self.kinds:
@@ -130,8 +131,11 @@ class Jobs:
         job, out = self.cluster.run("job submit digits.toml --wait", key="table")["job"], self.home / f"table-{turn}"
 
         def is_signed() -> bool:
-            self.cluster.run(f"proof make --job {job} {out}", key="table")
-            return 2 * len(json.loads((out / "proof/signatures.json").read_text())) > COORDINATORS
+            _, warnings = self.cluster.run_with_stderr(f"proof make --job {job} {out}", key="table")
+            has_majority = 2 * len(json.loads((out / "proof/signatures.json").read_text())) > COORDINATORS
+            expect("collect more signatures" in warnings, not has_majority)
+            self.repeated_proofs += not has_majority
+            return has_majority
 
         # A restarted coordinator may still be unable to sign when the next one has a fault. The command then asks to be repeated.
         until(f"a majority has signed the record of {job}", is_signed)
