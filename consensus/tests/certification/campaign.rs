@@ -187,8 +187,7 @@ fn a_campaign_notices_every_missing_rule() {
 }
 
 /// Returns the leader after these nodes have complained about the first one for three seconds, and that first one.
-fn leaders_after_complaints(complainers: usize, skipped: Option<Rule>) -> (u64, u64) {
-    let mut network = Network::new(1, 1, skipped);
+fn leaders_after_complaints(network: &mut Network, complainers: usize) -> (u64, u64) {
     network.sides[5] = ISOLATED;
     assert!(
         network
@@ -197,22 +196,41 @@ fn leaders_after_complaints(complainers: usize, skipped: Option<Rule>) -> (u64, 
     let leader = |network: &Network| {
         network.hosts.iter().find(|host| host.leads()).map_or(0, |host| host.conduct.id)
     };
-    let first = leader(&network);
+    let first = leader(network);
     let others =
         network.hosts.iter_mut().filter(|host| ![first, JOINER].contains(&host.conduct.id));
     others.take(complainers).for_each(|host| host.node.complain(Some(first)));
     (0..100).for_each(|_| network.round());
-    (leader(&network), first)
+    (leader(network), first)
 }
 
 #[test]
 fn two_complaints_depose_a_leader_and_one_does_not() {
-    let (leader, first) = leaders_after_complaints(1, None);
+    let (leader, first) = leaders_after_complaints(&mut Network::new(1, 1, None), 1);
     assert_eq!(leader, first);
-    let (leader, first) = leaders_after_complaints(2, None);
+    let (leader, first) = leaders_after_complaints(&mut Network::new(1, 1, None), 2);
     assert!(leader != first && leader != 0, "{leader}");
-    let (leader, first) = leaders_after_complaints(2, Some(Rule::Complaints));
+    let (leader, first) =
+        leaders_after_complaints(&mut Network::new(1, 1, Some(Rule::Complaints)), 2);
     assert!(leader == first || !cfg!(debug_assertions));
+}
+
+#[test]
+fn a_deposed_leader_leads_again_if_it_has_the_only_log_that_can_win() {
+    let mut network = Network::new(1, 1, None);
+    let (leader, deposed) = leaders_after_complaints(&mut network, 2);
+    network.hosts.iter_mut().for_each(|host| host.node.complain(None));
+    let position = |id| network.hosts.iter().position(|host| host.conduct.id == id).unwrap();
+    let (leader, deposed) = (position(leader), position(deposed));
+
+    // Only the deposed leader receives the last entry of its successor, which then fails.
+    (network.sides[leader], network.sides[deposed]) = (1, 1);
+    network.hosts[leader].node.propose(b"last".to_vec()).unwrap();
+    (0..2).for_each(|_| network.round());
+    let longest = network.hosts[deposed].node.last_index();
+    assert_eq!(network.hosts.iter().filter(|host| host.node.last_index() == longest).count(), 2);
+    (network.sides[leader], network.sides[deposed]) = (ISOLATED, 0);
+    assert!(network.run_until(b"next", |network| network.hosts[deposed].state.at.index > longest));
 }
 
 /// Returns whether a liar can replace a committed entry with the one that an earlier leader has sealed.

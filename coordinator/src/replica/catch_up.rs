@@ -30,6 +30,7 @@ impl CatchUp {
             (_, None) => Self::Waiting,
             (Self::Replaying { target, .. }, _) if applied < target => *self,
             (Self::Replaying { since, .. }, _) if now.saturating_sub(since) < ROUND_MS_MAX => {
+                tracing::info!(applied, "caught up with the log");
                 Self::Done
             }
             (_, Some(target)) => Self::Replaying { target, since: now },

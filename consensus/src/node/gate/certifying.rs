@@ -41,7 +41,7 @@ impl<S: LogStore> Node<S> {
 
     pub(in crate::node) fn tick_gate(&mut self) {
         self.with_gate(|node, gate| {
-            gate.suspicion.tick(node.raw.raft.leader_id != raft::INVALID_ID);
+            gate.suspicion.tick(node.hears_leader());
             if gate.enforced().is_some() {
                 let is_periodic = gate.suspicion.now % REPORT_TICKS == 0;
                 (gate.is_report_due, gate.shares_certificate) =
@@ -53,6 +53,13 @@ impl<S: LogStore> Node<S> {
         if self.lacks_election() {
             self.step_down();
         }
+    }
+
+    /// Returns whether this node leads, or has heard from its leader within the longest election timeout. A distrusted
+    /// node never starts an election, so raft-rs would remember its last leader for ever.
+    fn hears_leader(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.leader_id != raft::INVALID_ID && raft.election_elapsed <= 2 * raft.election_timeout()
     }
 
     /// Returns whether this node was elected before the chain began, and has since certified its first
