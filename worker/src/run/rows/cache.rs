@@ -1,7 +1,7 @@
 //! A cache of drilling rows, keyed by their work unit's header. Each unit has one file, so that a
 //! restarted worker can still answer challenges. Rows can be recomputed, so nothing is synced,
 //! corrupt files count as missing, and the oldest are evicted. The newest are also held in memory,
-//! in case the disk is full or broken.
+//! and many more of them while the disk is full or broken.
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_protocol::{Hash, drilling::Workload, sha256};
@@ -19,6 +19,8 @@ use std::{
 const DISK_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of benchmark row digests that are cached in memory, which take 32 MiB.
 const MEMORY_ROWS_MAX: usize = 4 << 20;
+/// The same limit while the disk works, which is 2 MiB.
+const STORED_ROWS_MAX: usize = 256 << 10;
 /// The name of a cache file that is still being written.
 const PARTIAL: &str = "partial";
 /// The length of the checksum at the start of each file, which is the hash of the rest.
@@ -80,6 +82,7 @@ impl RowCache {
             Ok(()) => {
                 index.files.push_back((name, bytes));
                 index.bytes += bytes;
+                index.forget_beyond(STORED_ROWS_MAX);
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to write a work unit's rows to disk; keeping them \
@@ -145,7 +148,12 @@ impl RowIndex {
     fn remember(&mut self, name: Hash, rows: Arc<[u64]>) {
         self.rows += rows.len();
         self.newest.push_back((name, rows));
-        while self.rows > MEMORY_ROWS_MAX {
+        self.forget_beyond(MEMORY_ROWS_MAX);
+    }
+
+    /// Evicts the oldest units from memory until at most `rows_max` row digests remain there.
+    fn forget_beyond(&mut self, rows_max: usize) {
+        while self.rows > rows_max {
             let Some((_, oldest)) = self.newest.pop_front() else { return };
             self.rows -= oldest.len();
         }
@@ -210,6 +218,23 @@ mod tests {
         let half: Arc<[u64]> = vec![7; MEMORY_ROWS_MAX / 2].into();
         (1..=3).for_each(|name| index.remember([name; 32], Arc::clone(&half)));
         assert_eq!(index.newest.iter().map(|(name, _)| name[0]).collect::<Vec<_>>(), [2, 3]);
+    }
+
+    #[test]
+    fn memory_holds_many_rows_only_while_the_disk_fails() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("rows");
+        let cache = RowCache::open(&dir);
+        let rows_in_memory_after = |seeds: [u8; 3]| {
+            for seed in seeds {
+                cache.insert(&workload(), &[seed; 32], vec![7; STORED_ROWS_MAX].into());
+            }
+            cache.index.lock().unwrap().rows
+        };
+        assert_eq!(rows_in_memory_after([1, 2, 3]), STORED_ROWS_MAX);
+        assert!(cache.get(&workload(), &[1; 32]).is_some());
+        fs::remove_dir_all(&dir).unwrap();
+        assert_eq!(rows_in_memory_after([4, 5, 6]), 4 * STORED_ROWS_MAX);
     }
 
     #[test]
