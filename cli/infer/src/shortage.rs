@@ -60,9 +60,14 @@ pub(crate) async fn shortage(
     model: &PinnedModel,
     all: &[Candidate],
 ) -> Result<Error> {
-    let needed = format::bytes(model.memory_bytes(&model.all_layers()));
+    let needed_bytes = model.memory_bytes(&model.all_layers());
+    let needed = format::bytes(needed_bytes);
     // The search for `all` may have left out small machines.
     let free = if all.is_empty() { &buyer.candidates(terms, 0).await? } else { all };
+    if all.is_empty() && free.iter().any(|machine| machine.ram_bytes >= needed_bytes) {
+        let text = "the offers changed while the job was being planned, so try again";
+        return Ok(Error::refused(text).named("no_machines"));
+    }
     let (mut rented, mut earlier) = (Vec::new(), EarlierRentals::default());
     if !terms.uses_own_machines {
         rented = buyer.client.list_machines().await?;

@@ -136,7 +136,9 @@ pub(super) async fn check(client: &Client, buyer: &[u8], array: &PreparedArray) 
     // An order for a single machine has no verifier whatever the query says.
     let is_single = command.rent.as_ref().is_some_and(|order| order.machines == 1)
         && terms.query.explicit().is_none();
-    if !is_single
+    // Without a query, the two searches differ only if the market has changed between them.
+    if terms.query.is_restricted()
+        && !is_single
         && !is_verified_by([&own, &eligible])
         && is_verified_by([&held("").await?, &offered("").await?])
     {

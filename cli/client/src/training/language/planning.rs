@@ -410,7 +410,8 @@ impl Market<'_> {
             )));
         }
         let eligible = self.search_verifiers(&supply.requirements, query.text()).await?;
-        Ok((!is_step && !member.has_verifier_in(&eligible)).then(|| query.refusal()))
+        let is_excluded = query.is_restricted() && !is_step && !member.has_verifier_in(&eligible);
+        Ok(is_excluded.then(|| query.refusal()))
     }
 
     /// Applies the requirements one after another, and returns a refusal that describes the first
