@@ -59,6 +59,7 @@ class Soak:
         self.faults: Counter[str] = Counter()
         self.violations: list[str] = []
         self.acknowledged: set[str] = set()
+        self.slowest_transfer_s = 0.0
         # For each process and resource, the samples with their times.
         self.samples: dict[tuple[str, str], list[tuple[float, int]]] = defaultdict(list)
         cluster.run("account new", key="payer")
@@ -108,6 +109,7 @@ class Soak:
                 self.violation(f"transfer {turn}: {error}")
             if (took_s := time.monotonic() - begun) > SLOW_TRANSFER_S:
                 self.note(f"transfer {turn} took {took_s:.1f} s")
+            self.slowest_transfer_s = max(self.slowest_transfer_s, took_s)
 
     def inject_faults(self, nodes: list[Node]) -> None:
         draw = random.Random(f"{self.seed} {nodes[0].name}")
@@ -241,7 +243,7 @@ def main() -> None:
         soak.run(args.minutes)
         soak.check_ledger()
         figures: dict[str, Any] = {"lies": soak.check_lies(args.minutes), "alerts": soak.check_alerts(), "growth": soak.growth(args.minutes)}
-        figures["repeated_proofs"] = soak.jobs.repeated_proofs
+        figures |= {"repeated_proofs": soak.jobs.repeated_proofs, "slowest_transfer_s": round(soak.slowest_transfer_s, 1)}
     print(json.dumps({"faults": soak.faults, "outcomes": soak.outcomes, **figures, "violations": soak.violations}, indent=1))
     sys.exit(bool(soak.violations))
 

@@ -146,7 +146,10 @@ class Jobs:
         out = self.home / f"{buyer}-notes"
         shutil.rmtree(out, ignore_errors=True)
         self.cluster.run(f"volume get notes -o {out}", key=buyer)
-        expect(self.saved[buyer] - {line for path in out.glob("turns") for line in path.read_text().split()}, set())
+        lost = self.saved[buyer] - {line for path in out.glob("turns") for line in path.read_text().split()}
+        # Each loss is reported once, so that it does not fail all later turns.
+        self.saved[buyer] -= lost
+        expect(lost, set())
 
     def volume(self, turn: int) -> None:
         job = self.cluster.run(f"run {RENT} {BOX} --no-folder -- sh -c", f"echo {turn} >> /data/turns; sleep {turn % 10}", key="volume")
@@ -165,7 +168,7 @@ class Jobs:
             raise
         finally:
             stopped = self.cluster.run(f"stop {job}", key="workspace")
-        if not stopped.get("unsaved_volumes"):
+        if not stopped.get("unsaved_volumes") and not stopped.get("unconfirmed_saves"):
             self.saved["workspace"].add(str(turn))
         self.check_volume("workspace")
 

@@ -248,7 +248,15 @@ pub(crate) async fn cancel(
     let ids = resolve_open_jobs(context, jobs).await?;
     saves::confirm_loss(context, &ids).await?;
     let cancel = |job| Kind::CancelJob(v1::CancelJob { job });
-    let result = apply_to_ids(context, &ids, success_text, cancel).await;
+    let result = match apply_to_ids(context, &ids, success_text, cancel).await {
+        // A script gets a single value, which must also tell it whether work was lost.
+        Ok(mut applied) if context.format == output::Format::Json => {
+            saves::print_final_saves(context, &ids).await.add_to(&mut applied.value);
+            return applied.print(context);
+        }
+        Ok(applied) => applied.print(context),
+        Err(error) => Err(error),
+    };
     if result.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Refused) {
         saves::print_final_saves(context, &ids).await;
     }
@@ -262,7 +270,9 @@ async fn apply_to_jobs(
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
 ) -> Result<()> {
-    apply_to_ids(context, &resolve_open_jobs(context, jobs).await?, success_text, command).await
+    apply_to_ids(context, &resolve_open_jobs(context, jobs).await?, success_text, command)
+        .await?
+        .print(context)
 }
 
 async fn resolve_open_jobs(context: &CliContext, jobs: &[String]) -> Result<Vec<Vec<u8>>> {
@@ -273,16 +283,32 @@ async fn resolve_open_jobs(context: &CliContext, jobs: &[String]) -> Result<Vec<
     Ok(ids)
 }
 
+/// The outcome of one command for each of several jobs.
+struct Applied {
+    value: Value,
+    text: String,
+    verdict: Result<()>,
+}
+
+impl Applied {
+    fn print(self, context: &CliContext) -> Result<()> {
+        context.print_result(self.value, self.verdict, || self.text)
+    }
+}
+
 async fn apply_to_ids(
     context: &CliContext,
     ids: &[Vec<u8>],
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
-) -> Result<()> {
-    if let [id] = ids {
-        return context.submit(command(id.clone()), success_text).await;
-    }
+) -> Result<Applied> {
     let (client, signer) = (context.client().await?, context.signer()?);
+    if let [id] = ids {
+        let id = hex::encode(client.submit_one(&signer, command(id.clone())).await?);
+        let text =
+            if id.is_empty() { success_text.to_owned() } else { format!("{success_text}: {id}") };
+        return Ok(Applied { value: json!({ "result": "done", "id": id }), text, verdict: Ok(()) });
+    }
     let outcomes = client.submit(&signer, ids.iter().cloned().map(command).collect()).await?;
     let all = || ids.iter().map(hex::encode).zip(&outcomes);
     let values: Vec<Value> = all()
@@ -290,17 +316,15 @@ async fn apply_to_ids(
         .collect();
     let refused = outcomes.iter().find(|of| of.code != 0).map(refusal);
     let result = if refused.is_some() { "refused" } else { "done" };
-    context.print_result(
-        json!({ "result": result, "jobs": values }),
-        refused.map_or(Ok(()), Err),
-        || {
-            let line = |(id, of): (String, &v1::Outcome)| match of.code {
-                0 => format!("{success_text}: {id}"),
-                _ => format!("{id}: {}", refusal(of).message_with_hint()),
-            };
-            all().map(line).collect::<Vec<_>>().join("\n")
-        },
-    )
+    let line = |(id, of): (String, &v1::Outcome)| match of.code {
+        0 => format!("{success_text}: {id}"),
+        _ => format!("{id}: {}", refusal(of).message_with_hint()),
+    };
+    Ok(Applied {
+        value: json!({ "result": result, "jobs": values }),
+        text: all().map(line).collect::<Vec<_>>().join("\n"),
+        verdict: refused.map_or(Ok(()), Err),
+    })
 }
 
 fn is_language(job: &v1::Job) -> bool {

@@ -11,6 +11,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use matrixai_views::{Workspace, unsaved_ms, unsaved_volumes_text};
+use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -77,28 +78,62 @@ fn writes_volume(job: &v1::Job) -> bool {
         .is_some_and(|command| command.volumes.iter().any(|of| of.writable))
 }
 
-/// Waits for the final saves of those stopped jobs that are workspaces or write to volumes, and prints them. The jobs
-/// are stopped whatever happens here, so a failure is only a note.
-pub(super) async fn print_final_saves(context: &CliContext, ids: &[Vec<u8>]) {
-    let Ok(client) = context.client().await else { return };
-    for id in ids {
-        let Ok(job) = client.job(id).await else { continue };
-        let kept = kept_directory(&client, &job).await.ok().flatten();
-        if kept.is_none() && !writes_volume(&job) {
-            continue;
-        }
-        match wait(&client, id).await {
-            Ok(job) => kept
-                .map(|kept| describe(&job, &kept))
-                .into_iter()
-                .chain(unsaved_volumes_text(&job))
-                .for_each(|text| output::note(&text)),
-            Err(error) => output::note(&format!(
-                "The final save of {} may be unfinished: {error}",
-                short_id(id)
-            )),
+/// What stopped jobs have lost, or may have lost.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// The names of the volumes whose final saves were not stored.
+    unsaved_volumes: Vec<String>,
+    /// The ids of the jobs whose final saves could not be awaited, in hexadecimal.
+    unconfirmed_saves: Vec<String>,
+}
+
+impl Losses {
+    /// Adds the lists that are not empty to a JSON object.
+    pub(super) fn add_to(self, object: &mut Value) {
+        let lists = [
+            ("unsaved_volumes", self.unsaved_volumes),
+            ("unconfirmed_saves", self.unconfirmed_saves),
+        ];
+        for (key, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
+            object[key] = list.into();
         }
     }
+}
+
+/// Waits for the final saves of those stopped jobs that are workspaces or write to volumes, and prints them. The jobs
+/// are stopped whatever happens here, so a failure is only a note.
+pub(super) async fn print_final_saves(context: &CliContext, ids: &[Vec<u8>]) -> Losses {
+    let mut losses = Losses::default();
+    for id in ids {
+        match print_final_save(context, id).await {
+            Ok(unsaved) => losses.unsaved_volumes.extend(unsaved),
+            // The refusal of the command has already named an unknown job.
+            Err(error) if error.name() == "not_found" => {}
+            Err(error) => {
+                output::note(&format!(
+                    "The final save of {} may be unfinished: {error}",
+                    short_id(id)
+                ));
+                losses.unconfirmed_saves.push(hex::encode(id));
+            }
+        }
+    }
+    losses
+}
+
+/// Returns the names of the job's volumes that have lost changes.
+async fn print_final_save(context: &CliContext, id: &[u8]) -> Result<Vec<String>> {
+    let client = context.client().await?;
+    let job = client.job(id).await?;
+    let kept = kept_directory(&client, &job).await.ok().flatten();
+    if kept.is_none() && !writes_volume(&job) {
+        return Ok(Vec::new());
+    }
+    let job = wait(&client, id).await?;
+    let notes =
+        kept.map(|kept| describe(&job, &kept)).into_iter().chain(unsaved_volumes_text(&job));
+    notes.for_each(|text| output::note(&text));
+    Ok(job.array.map(|array| array.unsaved_volumes).unwrap_or_default())
 }
 
 /// Describes the newest save of a job's directory, and warns if that is not a final one.

@@ -91,7 +91,12 @@ fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
                 .unwrap()
                 .to_owned();
         cluster.until("the task has written", |_| me.run("logs", &job).stdout.contains("written"));
-        (me.run("job stop", &job).stderr, me.json("job status", &job)["unsaved_volumes"].clone())
+        let stopped = me.run("job stop --output json", &job);
+        let unsaved =
+            serde_json::from_str::<serde_json::Value>(&stopped.stdout).unwrap()["unsaved_volumes"]
+                .clone();
+        assert_eq!(unsaved, me.json("job status", &job)["unsaved_volumes"]);
+        (stopped.stderr, unsaved)
     };
     let (said, unsaved) = stop_after(&mut cluster, "echo kept > /data/small");
     assert!(!said.contains("lost") && unsaved.is_null(), "{said}");
