@@ -11,7 +11,7 @@ use crate::{
     agreements::{self, ending},
     closing::CloseReason,
     context::Context,
-    ids::{JobId, MachineId},
+    ids::JobId,
     leases,
     rows::{
         arrays::{ArrayLease, ArrayRow, TrialRow, TrialStatus},
@@ -52,7 +52,7 @@ pub(super) fn refund(
         agreement,
         ctx.now_ms.saturating_sub(lease.since_ms.max(finished_ms)),
     );
-    if has_served(state, job, machine, started_ms) {
+    if lease::has_served(state, job, machine, started_ms) {
         return false;
     }
     let row = TrialRow { status: TrialStatus::Failed, detail: detail.to_owned(), counts: false };
@@ -120,12 +120,6 @@ pub(super) fn end_unpaid(state: &mut State, ctx: &mut Context, job: JobId, attem
         agreements::waive(state, ctx.now_ms, agreement, u64::MAX);
         ending::close(state, ctx, agreement, CloseReason::Undecided);
     }
-}
-
-/// Returns whether a machine has done a task of this job, or finished any lease after the ledger time `since_ms`.
-pub(super) fn has_served(state: &State, job: JobId, machine: MachineId, since_ms: u64) -> bool {
-    state.arrays.capacities.get(&machine).is_some_and(|row| row.finished_ms > since_ms)
-        || state.arrays.members.get(&(job, machine)).is_some_and(|member| member.tasks > 0)
 }
 
 /// Fails a job if every machine that was rented for it could not start it, and no other machine was

@@ -131,6 +131,12 @@ pub(super) fn leave(state: &mut State, job: JobId, machine: MachineId) {
     }
 }
 
+/// Returns whether a machine has done a task of this job, or finished any lease after the ledger time `since_ms`.
+pub(super) fn has_served(state: &State, job: JobId, machine: MachineId, since_ms: u64) -> bool {
+    state.arrays.capacities.get(&machine).is_some_and(|row| row.finished_ms > since_ms)
+        || state.arrays.members.get(&(job, machine)).is_some_and(|member| member.tasks > 0)
+}
+
 /// Leases a range of chunks to a machine, and returns the lease's fencing token.
 pub(super) fn grant(
     state: &mut State,

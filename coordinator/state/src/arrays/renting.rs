@@ -1,7 +1,7 @@
 //! Machines that are rented for a single array job. The job has its own order, which ends with the
 //! job, as do all agreements that it produced.
 
-use super::{failed_starts, lease, verification};
+use super::{lease, verification};
 use crate::custody::encryption;
 use crate::{
     agreements::ending,
@@ -74,7 +74,7 @@ fn has_failed_job(state: &State, job: JobId, agreement: AgreementId) -> bool {
             let member = state.arrays.members.get(&(job, rental.machine));
             member.is_some_and(|member| member.failures > 0)
                 && rental.started_ms.is_some_and(|since_ms| {
-                    !failed_starts::has_served(state, job, rental.machine, since_ms)
+                    !lease::has_served(state, job, rental.machine, since_ms)
                 })
         }
         _ => false,
