@@ -188,11 +188,8 @@ pub(crate) fn close(
     let is_blameless = reason == CloseReason::MachinesFailed || is_outvoted;
     let rated_reason = if is_blameless { CloseReason::Undecided } else { rated_reason };
     let tenant = array.map(|row| row.id);
-    // A closed job needs no replacement for a rental that it has released, or that a workspace keeps only for the final save.
-    let has_ended = array.is_some_and(|row| {
-        row.state.closed()
-            && (state.is_interactive(row.id) || !state.arrays.has_rental(row.id, agreement))
-    });
+    // A workspace that has ended keeps its rental only for the final save.
+    let has_ended = array.is_some_and(|row| row.state.closed() && state.is_interactive(row.id));
     let next = next.filter(|_| !has_ended);
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {

@@ -54,8 +54,8 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     encryption::release(state, job);
     for agreement in rented {
         state.arrays.rentals.remove(&(job, agreement));
-        if has_failed_job(state, job, agreement) {
-            ending::close(state, ctx, agreement, CloseReason::MachinesFailed);
+        if let Some(reason) = end_without_rounding(state, job, agreement) {
+            ending::close(state, ctx, agreement, reason);
         } else {
             // If the rental agreement has already ended, the command is refused, and that refusal
             // is ignored.
@@ -64,20 +64,29 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     }
 }
 
-/// Returns whether a rented machine has evicted its workspace, or has only failed at a job that was not the buyer's fault.
-/// Such a machine must not earn the rest of its minute or hour.
-fn has_failed_job(state: &State, job: JobId, agreement: AgreementId) -> bool {
-    let Some(rental) = state.agreements.get(&agreement) else { return false };
-    match state.arrays.rows.get(&job).and_then(|row| row.closed) {
-        Some(CloseReason::Seller) => true,
-        Some(CloseReason::Completed | CloseReason::MachinesFailed) => {
-            let member = state.arrays.members.get(&(job, rental.machine));
-            member.is_some_and(|member| member.failures > 0)
-                && rental.started_ms.is_some_and(|since_ms| {
-                    !lease::has_served(state, job, rental.machine, since_ms)
-                })
+/// Returns the reason for which a closed job's rental ends, if its machine must not earn the rest of its minute or hour.
+fn end_without_rounding(state: &State, job: JobId, agreement: AgreementId) -> Option<CloseReason> {
+    match state.arrays.rows.get(&job)?.closed? {
+        // The machine has evicted its workspace.
+        CloseReason::Seller => Some(CloseReason::MachinesFailed),
+        // A machine that has finished no task is still paid for its time, because it may have been
+        // only late, or have worked as a verifier.
+        CloseReason::Completed | CloseReason::MachinesFailed => {
+            let rental = state.agreements.get(&agreement)?;
+            let has_failed = state.arrays.members.get(&(job, rental.machine))?.failures > 0;
+            let has_served = lease::has_served(state, job, rental.machine, rental.started_ms?);
+            (has_failed && !has_served).then_some(CloseReason::Undecided)
         }
-        _ => false,
+        CloseReason::Buyer
+        | CloseReason::ProviderLost
+        | CloseReason::ProofRejected
+        | CloseReason::NeverStarted
+        | CloseReason::Expired
+        | CloseReason::Revoked
+        | CloseReason::BadInput
+        | CloseReason::Undecided
+        | CloseReason::Interrupted
+        | CloseReason::Prerequisite => None,
     }
 }
 

@@ -164,11 +164,6 @@ impl Arrays {
         self.capacities.get(machine).map_or(0, |row| row.room.cores)
     }
 
-    /// Returns whether an agreement was made for an array job, which has not yet released it.
-    pub(crate) fn has_rental(&self, job: JobId, agreement: AgreementId) -> bool {
-        self.rentals.contains(&(job, agreement))
-    }
-
     /// Records that an agreement was made for an array job and ends with it.
     pub(crate) fn add_rental(&mut self, job: JobId, agreement: AgreementId) {
         self.rentals.insert((job, agreement), ());
