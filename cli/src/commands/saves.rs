@@ -78,7 +78,7 @@ fn writes_volume(job: &v1::Job) -> bool {
         .is_some_and(|command| command.volumes.iter().any(|of| of.writable))
 }
 
-/// What stopped jobs have lost, or may have lost.
+/// The final saves of stopped jobs that were lost or could not be confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     /// The names of the volumes whose final saves were not stored.
