@@ -7,6 +7,7 @@
 
 mod disputes;
 mod owners;
+mod shortage;
 mod verifiers;
 
 pub(crate) use disputes::is_affordable;
@@ -14,6 +15,7 @@ pub use disputes::{OLDER_WORKER_VOTE, PLAYS_DISPUTES, plays_disputes, program_vo
 pub use owners::{
     OWNERS_WANTED, Owned, count_owners, further_verifiers, owners_first, sole_verifying_owner,
 };
+pub(crate) use shortage::{Unmet, first_unmet};
 pub use verifiers::VerifierQuery;
 
 use crate::{Client, Result, ask, money::units};

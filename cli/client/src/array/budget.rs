@@ -2,7 +2,11 @@
 //! offers.
 
 use super::offers::{self, IMAGE_HINT, RENTAL_S_MIN};
-use crate::{Client, Error, Result, ask, market::Offers, money::units};
+use crate::{
+    Client, Error, Result, ask,
+    market::{Offers, Unmet, first_unmet},
+    money::units,
+};
 use matrixai_proto::v1;
 use matrixai_protocol::money::rent_within_budget;
 
@@ -86,24 +90,35 @@ pub(super) async fn fit_order_to_budget(
     if fit(order, found, per_machine, max_price).is_ok() {
         return Ok(Ok(()));
     }
-    if offers::count_matching(client, buyer, order, "").await? == 0 {
-        return Ok(Err(MarketShortage::NoOffers));
-    }
-    // Add one condition at a time to find the one that excludes the last machine.
-    for (prefix, last) in conditions(&order.query) {
-        if offers::count_matching(client, buyer, order, prefix).await? == 0 {
-            if offers::needs_image(client, buyer, order).await? {
-                return Ok(Err(MarketShortage::ContainersOnly));
-            }
-            return Ok(Err(MarketShortage::UnmetCondition {
-                condition: last.to_owned(),
-                is_first: prefix == last,
-            }));
-        }
+    if let Some(shortage) = unmet_condition(client, buyer, order).await? {
+        return Ok(Err(shortage));
     }
     // A machine may have become free since the first search, so only another one can blame the budget.
     let found = offers::search(client, buyer, order, &[&order.query]).await?;
     Ok(fit(order, found, per_machine, max_price))
+}
+
+/// Adds the conditions of an order's query one at a time, to find the one that excludes the last machine.
+async fn unmet_condition(
+    client: &Client,
+    buyer: &[u8],
+    order: &v1::PlaceOrder,
+) -> Result<Option<MarketShortage>> {
+    let mut steps = conditions(&order.query);
+    steps.insert(0, ("", ""));
+    let count = |index: usize| offers::count_matching(client, buyer, order, steps[index].0);
+    let Some(Unmet { index, .. }) = first_unmet(steps.len(), count, |found| *found > 0).await?
+    else {
+        return Ok(None);
+    };
+    Ok(Some(if index == 0 {
+        MarketShortage::NoOffers
+    } else if offers::needs_image(client, buyer, order).await? {
+        MarketShortage::ContainersOnly
+    } else {
+        let condition = steps[index].1.to_owned();
+        MarketShortage::UnmetCondition { condition, is_first: index == 1 }
+    }))
 }
 
 /// Sets an order's price limit and duration for those of the found offers that cost at most `max_price` per hour.

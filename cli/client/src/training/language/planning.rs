@@ -15,7 +15,10 @@ use super::{
 };
 use crate::{
     Client, Error, Result, ask,
-    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners, plays_disputes},
+    market::{
+        OfferSearch, OfferedMachine, Owned as _, Ranking, Unmet, count_owners, first_unmet,
+        plays_disputes,
+    },
     money,
     training::{RentalOptions, split_speed},
 };
@@ -419,23 +422,28 @@ impl Market<'_> {
     async fn shortage(&self, supply: &Supply) -> Result<Error> {
         let needed = self.options.machines.unwrap_or(0).max(2) as usize;
         let owners = if supply.requirements.contains(&Requirement::StepSync) { 2 } else { needed };
-        let mut offered = self.search(&[]).await?;
-        for (index, requirement) in supply.requirements.iter().enumerate() {
-            let passing = self.search(&supply.requirements[..=index]).await?;
-            if count_owners(&passing) < owners {
-                let is_users = matches!(requirement, Requirement::Query(_));
-                let lack = if is_users { self.lack_of_verifiers(supply).await? } else { None };
-                return Ok(lack.unwrap_or_else(|| requirement.shortage(owners, &offered, &passing)));
-            }
-            let machines = passing.len();
-            if machines < needed {
-                let condition = Requirement::query([requirement]);
+        let requirements = &supply.requirements;
+        let search = |index: usize| self.search(&requirements[..=index]);
+        let suffices =
+            |found: &Vec<OfferedMachine>| count_owners(found) >= owners && found.len() >= needed;
+        if let Some(Unmet { index, without, with: passing }) =
+            first_unmet(requirements.len(), search, suffices).await?
+        {
+            let requirement = &requirements[index];
+            if count_owners(&passing) >= owners {
+                let (machines, condition) = (passing.len(), Requirement::query([requirement]));
                 return Ok(no_machines(format!(
                     "the job needs {needed} machines, but only {machines} offered machines remain \
                      with `{condition}`"
                 )));
             }
-            offered = passing;
+            let offered = match without {
+                Some(offered) => offered,
+                None => self.search(&[]).await?,
+            };
+            let is_users = matches!(requirement, Requirement::Query(_));
+            let lack = if is_users { self.lack_of_verifiers(supply).await? } else { None };
+            return Ok(lack.unwrap_or_else(|| requirement.shortage(owners, &offered, &passing)));
         }
         let query = self.verifier_query();
         if self.options.machines == Some(1) && query.is_restricted() {

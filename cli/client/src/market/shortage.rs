@@ -1,0 +1,79 @@
+//! Finds the condition of a job that leaves too few offers.
+//!
+//! Each search sees the market at another time. If other buyers take the offers between two
+//! searches, the second one finds too few whatever its conditions are.
+
+use crate::Result;
+
+/// A condition that leaves too few offers, with the results of the searches that show it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Unmet<T> {
+    /// The position of the condition.
+    pub index: usize,
+    /// The offers that meet the earlier conditions. The first condition has none before it.
+    pub without: Option<T>,
+    /// The offers that also meet this condition.
+    pub with: T,
+}
+
+/// Returns the first of `conditions` that leaves too few offers, where `search(index)` applies the
+/// conditions up to and including `index`. A condition is blamed only if the earlier ones still
+/// leave enough offers afterwards.
+///
+/// # Errors
+/// Fails if a search fails.
+pub(crate) async fn first_unmet<T, Search: Future<Output = Result<T>>>(
+    conditions: usize,
+    search: impl Fn(usize) -> Search,
+    suffices: impl Fn(&T) -> bool,
+) -> Result<Option<Unmet<T>>> {
+    for last in 0..conditions {
+        let mut with = search(last).await?;
+        if suffices(&with) {
+            continue;
+        }
+        for index in (1..=last).rev() {
+            let without = search(index - 1).await?;
+            if suffices(&without) {
+                return Ok(Some(Unmet { index, without: Some(without), with }));
+            }
+            with = without;
+        }
+        return Ok(Some(Unmet { index: 0, without: None, with }));
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::{cell::Cell, future::ready};
+
+    /// Diagnoses a market whose counts of matching offers change after `change_after` searches.
+    fn diagnose(before: [u32; 3], change_after: u32, after: [u32; 3]) -> Option<Unmet<u32>> {
+        let searches = Cell::new(0);
+        let search = |index: usize| {
+            let is_early = searches.replace(searches.get() + 1) < change_after;
+            ready(Ok(if is_early { before[index] } else { after[index] }))
+        };
+        futures::executor::block_on(first_unmet(3, search, |offers| *offers > 0)).unwrap()
+    }
+
+    #[test]
+    fn a_steady_market_shows_the_first_condition_that_excludes_every_offer() {
+        let steady = |offers| diagnose(offers, 0, offers);
+        assert_eq!(steady([5, 2, 1]), None);
+        assert_eq!(steady([5, 2, 0]), Some(Unmet { index: 2, without: Some(2), with: 0 }));
+        assert_eq!(steady([5, 0, 0]), Some(Unmet { index: 1, without: Some(5), with: 0 }));
+        assert_eq!(steady([0, 0, 0]), Some(Unmet { index: 0, without: None, with: 0 }));
+    }
+
+    #[test]
+    fn a_condition_is_not_blamed_for_offers_that_other_buyers_have_taken() {
+        let empty = Unmet { index: 0, without: None, with: 0 };
+        assert_eq!(diagnose([5, 5, 5], 2, [0, 0, 0]), Some(empty));
+        let earlier = Unmet { index: 1, without: Some(3), with: 0 };
+        assert_eq!(diagnose([5, 2, 2], 2, [3, 0, 0]), Some(earlier));
+    }
+}
