@@ -226,6 +226,10 @@ fn push(audiences: &mut Vec<Audience>, new: Audience) {
             audiences.remove(oldest);
         }
     }
+    // Most artifacts never get a second audience, and a vector would start with room for four.
+    if audiences.is_empty() {
+        audiences.reserve_exact(1);
+    }
     audiences.push(new);
 }
 

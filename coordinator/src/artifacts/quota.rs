@@ -31,6 +31,11 @@ impl Holder {
         Self { account, subject: [0; 20] }
     }
 
+    /// Returns the holder that sorts after all others of an account, as the loose one sorts before them.
+    const fn last(account: AccountId) -> Self {
+        Self { account, subject: [0xff; 20] }
+    }
+
     /// Returns the holder of a vault's inputs and checkpoints.
     pub(crate) fn of_vault(account: AccountId, vault: Vault) -> Self {
         let mut subject = [0; 20];
@@ -56,11 +61,13 @@ pub(crate) struct Quota {
     index: Mutex<Index>,
 }
 
+/// Most artifacts have one holder. A nested set would take a B-tree node of about 450 bytes for it,
+/// so the relation is stored as pairs in both orders.
 #[derive(Debug, Default)]
 struct Index {
-    /// The size and the holders of each artifact.
-    artifacts: BTreeMap<Hash, (u64, BTreeSet<Holder>)>,
-    held: BTreeMap<Holder, BTreeSet<Hash>>,
+    sizes: BTreeMap<Hash, u64>,
+    by_artifact: BTreeSet<(Hash, Holder)>,
+    by_holder: BTreeSet<(Holder, Hash)>,
     /// The bytes that each account holds, and those of its uploads in progress.
     usage: BTreeMap<AccountId, u64>,
     reserved: BTreeMap<AccountId, u64>,
@@ -93,28 +100,23 @@ impl Quota {
         for line in String::from_utf8_lossy(&bytes).lines() {
             index.replay(line, &mut earlier);
         }
-        for hash in index
-            .artifacts
-            .keys()
-            .copied()
-            .filter(|hash| size_of(hash).is_none())
-            .collect::<Vec<_>>()
+        for hash in
+            index.sizes.keys().copied().filter(|hash| size_of(hash).is_none()).collect::<Vec<_>>()
         {
             index.forget(&hash);
         }
         for (hash, holders) in inferred.into_iter().chain(earlier) {
-            if let Some(size) =
-                (!index.artifacts.contains_key(&hash)).then(|| size_of(&hash)).flatten()
+            if let Some(size) = (!index.sizes.contains_key(&hash)).then(|| size_of(&hash)).flatten()
             {
                 holders.into_iter().for_each(|holder| index.add(hash, size, holder));
             }
         }
         let new = path.with_extension("new");
         let mut file = io::BufWriter::new(File::create(&new)?);
-        for (hash, (size, holders)) in &index.artifacts {
-            holders
-                .iter()
-                .try_for_each(|holder| file.write_all(line(hash, *size, *holder).as_bytes()))?;
+        for (hash, size) in &index.sizes {
+            index
+                .holders(*hash)
+                .try_for_each(|holder| file.write_all(line(hash, *size, holder).as_bytes()))?;
         }
         file.into_inner()?.sync_all()?;
         fs::rename(&new, path)?;
@@ -134,16 +136,15 @@ impl Quota {
     ) -> io::Result<()> {
         let mut file = lock(&self.file);
         let mut index = lock(&self.index);
-        let known = index.artifacts.get(&hash).map(|(_, holders)| holders);
         let mut new: Vec<Holder> = holders
             .iter()
             .copied()
-            .filter(|of| known.is_none_or(|known| !known.contains(of)))
+            .filter(|of| !index.by_artifact.contains(&(hash, *of)))
             .collect();
         if new.is_empty() {
             return Ok(());
         }
-        new.extend((was_stored && known.is_none()).then_some(Holder::UNKNOWN));
+        new.extend((was_stored && !index.sizes.contains_key(&hash)).then_some(Holder::UNKNOWN));
         new.iter().for_each(|holder| index.add(hash, size, *holder));
         drop(index);
         // The leading newline ends any partial line left by a failed write.
@@ -211,28 +212,21 @@ impl Quota {
     }
 
     pub(crate) fn holders(&self, hash: &Hash) -> Vec<Holder> {
-        lock(&self.index)
-            .artifacts
-            .get(hash)
-            .into_iter()
-            .flat_map(|(_, holders)| holders)
-            .copied()
-            .collect()
+        lock(&self.index).holders(*hash).collect()
     }
 
     pub(super) fn held_by(&self, holder: Holder) -> BTreeSet<Hash> {
-        lock(&self.index).held.get(&holder).cloned().unwrap_or_default()
+        lock(&self.index).held(holder, holder).map(|(_, hash)| *hash).collect()
     }
 
     /// Returns the bytes that each of an account's holders has.
     pub(super) fn sizes(&self, account: AccountId) -> BTreeMap<Holder, u64> {
         let index = lock(&self.index);
-        let size = |hash| index.artifacts.get(hash).map_or(0, |(size, _)| *size);
-        index
-            .held
-            .range(holders_of(account))
-            .map(|(holder, all)| (*holder, all.iter().map(size).sum()))
-            .collect()
+        let mut sums = BTreeMap::new();
+        for (holder, hash) in index.held(Holder::loose(account), Holder::last(account)) {
+            *sums.entry(*holder).or_default() += index.sizes.get(hash).copied().unwrap_or(0);
+        }
+        sums
     }
 }
 
@@ -243,37 +237,44 @@ impl Drop for Reservation {
 }
 
 impl Index {
+    fn holders(&self, hash: Hash) -> impl Iterator<Item = Holder> {
+        // The unknown holder is all zeros, so it sorts first.
+        let from_first = self.by_artifact.range((hash, Holder::UNKNOWN)..);
+        from_first.take_while(move |(of, _)| *of == hash).map(|(_, holder)| *holder)
+    }
+
+    /// Returns the artifacts of the holders from `first` to `last`, inclusive.
+    fn held(&self, first: Holder, last: Holder) -> impl Iterator<Item = &(Holder, Hash)> {
+        self.by_holder.range((first, [0; 32])..=(last, [0xff; 32]))
+    }
+
     fn is_held_by(&self, hash: &Hash, account: AccountId) -> bool {
-        self.artifacts
-            .get(hash)
-            .is_some_and(|(_, holders)| holders.range(holders_of(account)).next().is_some())
+        let holders = (*hash, Holder::loose(account))..=(*hash, Holder::last(account));
+        self.by_artifact.range(holders).next().is_some()
     }
 
     fn add(&mut self, hash: Hash, size: u64, holder: Holder) {
         if !self.is_held_by(&hash, holder.account) {
             *self.usage.entry(holder.account).or_default() += size;
         }
-        self.artifacts.entry(hash).or_insert((size, BTreeSet::new())).1.insert(holder);
-        self.held.entry(holder).or_default().insert(hash);
+        self.sizes.entry(hash).or_insert(size);
+        self.by_artifact.insert((hash, holder));
+        self.by_holder.insert((holder, hash));
     }
 
     fn remove(&mut self, hash: &Hash, holder: Holder) {
-        let Some((size, holders)) = self.artifacts.get_mut(hash) else { return };
-        let (size, was_held) = (*size, holders.remove(&holder));
-
-        if was_held && !self.is_held_by(hash, holder.account) {
+        let Some(size) = self.sizes.get(hash).copied() else { return };
+        if self.by_artifact.remove(&(*hash, holder)) && !self.is_held_by(hash, holder.account) {
             subtract(&mut self.usage, holder.account, size);
         }
-        if self.held.get_mut(&holder).is_some_and(|all| all.remove(hash) && all.is_empty()) {
-            self.held.remove(&holder);
-        }
+        self.by_holder.remove(&(holder, *hash));
     }
 
     /// Removes an artifact with all its holders, and returns whether it was known.
     fn forget(&mut self, hash: &Hash) -> bool {
-        let holders = self.artifacts.get(hash).map(|(_, holders)| holders.clone());
-        holders.into_iter().flatten().for_each(|holder| self.remove(hash, holder));
-        self.artifacts.remove(hash).is_some()
+        let holders: Vec<Holder> = self.holders(*hash).collect();
+        holders.into_iter().for_each(|holder| self.remove(hash, holder));
+        self.sizes.remove(hash).is_some()
     }
 
     /// Applies a line of the file. A line of an earlier release is added to `earlier` instead.
@@ -297,10 +298,6 @@ impl Index {
         }
         Some(())
     }
-}
-
-const fn holders_of(account: AccountId) -> std::ops::RangeInclusive<Holder> {
-    Holder::loose(account)..=Holder { account, subject: [0xff; 20] }
 }
 
 fn subtract(sums: &mut BTreeMap<AccountId, u64>, account: AccountId, bytes: u64) {
@@ -352,6 +349,24 @@ mod tests {
         assert_eq!([ALICE, BOB].map(|account| quota.usage(account)), [0, 60]);
         quota.removed(&[1; 32]);
         assert_eq!(open().usage(BOB), 0, "bytes that are stored again have no former holders");
+    }
+
+    #[test]
+    fn neighbouring_artifacts_and_holders_stay_apart() {
+        let temp = tempfile::tempdir().unwrap();
+        let quota = Quota::open(&temp.path().join("taken"), |_| None, Vec::new()).unwrap();
+        let (loose, last, bob) = (Holder::loose(ALICE), Holder::last(ALICE), Holder::loose(BOB));
+        let [low, middle, high] = [[0; 32], [1; 32], [0xff; 32]];
+        quota.hold(low, 1, &[loose, last], false).unwrap();
+        quota.hold(middle, 10, &[bob], false).unwrap();
+        quota.hold(high, 100, &[last, bob], false).unwrap();
+        assert_eq!(quota.holders(&low), [loose, last]);
+        assert_eq!(quota.held_by(last), [low, high].into());
+        assert_eq!(quota.sizes(ALICE), [(loose, 1), (last, 101)].into());
+
+        quota.removed(&high);
+        assert_eq!(quota.held_by(bob), [middle].into());
+        assert_eq!([ALICE, BOB].map(|account| quota.usage(account)), [1, 10]);
     }
 
     #[test]

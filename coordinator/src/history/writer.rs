@@ -24,6 +24,9 @@ use tokio::sync::watch;
 pub(super) const QUEUE_MOVEMENTS: usize = 1 << 18;
 /// The target batch size in movements. Small batches would be merged repeatedly.
 const BATCH_MOVEMENTS: usize = QUEUE_MOVEMENTS / 8;
+/// After a batch with fewer movements, the row buffer is freed, because only a busy cluster gains
+/// from reusing it.
+const BUSY_MOVEMENTS: usize = 1 << 10;
 /// The maximum time that movements wait for a batch to fill, if no query needs them.
 const BATCH_WAIT: Duration = Duration::from_millis(500);
 /// The delay before a failed write is retried.
@@ -79,6 +82,9 @@ impl Writer {
             let Batch { entries, index, movements, movement_count, .. } = batch;
             self.reached = (index.max(self.reached.0), movement_count.max(self.reached.1));
             self.limiter.release(entries, movements);
+            if movements < BUSY_MOVEMENTS {
+                rows = Rows::default();
+            }
             self.metrics
                 .history_lag
                 .set(lag(self.metrics.applied_index.get().max(0).unsigned_abs(), index));
