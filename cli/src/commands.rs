@@ -133,14 +133,16 @@ impl CliContext {
 
     /// Submits one command for the signing account and prints its outcome.
     pub(crate) async fn submit(&self, command: Kind, success_text: &str) -> Result<()> {
+        self.apply(command, success_text).await?.print(self)
+    }
+
+    /// Submits one command for the signing account, and returns its outcome without printing it.
+    async fn apply(&self, command: Kind, success_text: &str) -> Result<Applied> {
         let (client, signer) = (self.client().await?, self.signer()?);
-        let id = client.submit_one(&signer, command).await?;
-        let id = hex::encode(id);
-        output::show(self.format, &json!({ "result": "done", "id": id }), || match id.as_str() {
-            "" => success_text.to_owned(),
-            id => format!("{success_text}: {id}"),
-        });
-        Ok(())
+        let id = hex::encode(client.submit_one(&signer, command).await?);
+        let text =
+            if id.is_empty() { success_text.to_owned() } else { format!("{success_text}: {id}") };
+        Ok(Applied { value: json!({ "result": "done", "id": id }), text, verdict: Ok(()) })
     }
 
     /// Prints a result and returns `verdict`. If that is an error, the JSON object also gets an
@@ -160,6 +162,19 @@ impl CliContext {
         }
         output::show(self.format, &value, table);
         verdict
+    }
+}
+
+/// The outcome of submitted commands, which has not been printed yet.
+struct Applied {
+    value: Value,
+    text: String,
+    verdict: Result<()>,
+}
+
+impl Applied {
+    fn print(self, context: &CliContext) -> Result<()> {
+        context.print_result(self.value, self.verdict, || self.text)
     }
 }
 

@@ -2,7 +2,7 @@
 //! receipts.
 
 use super::{
-    CliContext, array, artifact,
+    Applied, CliContext, array, artifact,
     catalog_references::job_file_text,
     cluster, fetch, infer_file, listing, outputs, plan,
     progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
@@ -283,32 +283,16 @@ async fn resolve_open_jobs(context: &CliContext, jobs: &[String]) -> Result<Vec<
     Ok(ids)
 }
 
-/// The outcome of one command for each of several jobs.
-struct Applied {
-    value: Value,
-    text: String,
-    verdict: Result<()>,
-}
-
-impl Applied {
-    fn print(self, context: &CliContext) -> Result<()> {
-        context.print_result(self.value, self.verdict, || self.text)
-    }
-}
-
 async fn apply_to_ids(
     context: &CliContext,
     ids: &[Vec<u8>],
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
 ) -> Result<Applied> {
-    let (client, signer) = (context.client().await?, context.signer()?);
     if let [id] = ids {
-        let id = hex::encode(client.submit_one(&signer, command(id.clone())).await?);
-        let text =
-            if id.is_empty() { success_text.to_owned() } else { format!("{success_text}: {id}") };
-        return Ok(Applied { value: json!({ "result": "done", "id": id }), text, verdict: Ok(()) });
+        return context.apply(command(id.clone()), success_text).await;
     }
+    let (client, signer) = (context.client().await?, context.signer()?);
     let outcomes = client.submit(&signer, ids.iter().cloned().map(command).collect()).await?;
     let all = || ids.iter().map(hex::encode).zip(&outcomes);
     let values: Vec<Value> = all()
