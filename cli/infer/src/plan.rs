@@ -115,7 +115,7 @@ pub struct Plan {
 }
 
 impl Placement {
-    /// Returns whether the model must be split, because the terms say so or no machine holds it.
+    /// Returns whether the model must be split, because the terms say so or all machines are too small.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable.
@@ -129,7 +129,10 @@ impl Placement {
         }
         let needed = model.memory_bytes(&model.all_layers());
         let fits = buyer.candidates(terms, needed).await?.iter().any(|of| of.ram_bytes >= needed);
-        Ok(!fits && matches!(model.shape, ModelShape::Decoder(_)))
+        if fits || !matches!(model.shape, ModelShape::Decoder(_)) {
+            return Ok(false);
+        }
+        Ok(are_too_small(&buyer.candidates(terms, 0).await?, needed))
     }
 
     #[must_use]
@@ -222,6 +225,11 @@ impl Placement {
                 .fold(f64::MAX, f64::min),
         }
     }
+}
+
+/// Whether each machine has less than `ram_bytes`. An empty market says nothing about a model's size.
+fn are_too_small(machines: &[Candidate], ram_bytes: u64) -> bool {
+    machines.iter().map(|of| of.ram_bytes).max().is_some_and(|largest| largest < ram_bytes)
 }
 
 impl Plan {
@@ -558,6 +566,12 @@ mod tests {
         assert_eq!(split(&[slow.clone(), machine(0, 2, 9), slow]), Some(vec![0..5, 5..7, 7..12]));
         assert_eq!(split(&[machine(0, 6, 1), machine(0, 5, 1)]), None);
         assert_eq!(split(&vec![machine(0, 12, 1); 13]), None);
+    }
+
+    #[test]
+    fn a_model_is_not_split_because_all_machines_are_busy() {
+        let all = [1, 2].map(|ram_bytes| Candidate { ram_bytes, ..Candidate::default() });
+        assert!(are_too_small(&all, 3) && !are_too_small(&all, 2) && !are_too_small(&[], 3));
     }
 
     #[test]
