@@ -17,8 +17,9 @@ pub(crate) struct Unmet<T> {
 }
 
 /// Returns the first of `conditions` that leaves too few offers, where `search(index)` applies the
-/// conditions up to and including `index`. A condition is blamed only if the earlier ones still
-/// leave enough offers afterwards.
+/// conditions up to and including `index`. A condition is blamed only if the earlier ones leave
+/// enough offers between two searches in which it does not. The result is `None` if the conditions
+/// leave enough, or if the offers return during these searches.
 ///
 /// # Errors
 /// Fails if a search fails.
@@ -35,7 +36,9 @@ pub(crate) async fn first_unmet<T, Search: Future<Output = Result<T>>>(
         for index in (1..=last).rev() {
             let without = search(index - 1).await?;
             if suffices(&without) {
-                return Ok(Some(Unmet { index, without: Some(without), with }));
+                let with = search(index).await?;
+                let is_confirmed = !suffices(&with);
+                return Ok(is_confirmed.then_some(Unmet { index, without: Some(without), with }));
             }
             with = without;
         }
@@ -50,30 +53,33 @@ mod tests {
     use super::*;
     use std::{cell::Cell, future::ready};
 
-    /// Diagnoses a market whose counts of matching offers change after `change_after` searches.
-    fn diagnose(before: [u32; 3], change_after: u32, after: [u32; 3]) -> Option<Unmet<u32>> {
+    /// Diagnoses a market that has these counts of matching offers in its successive searches, and then stays.
+    fn diagnose(markets: &[[u32; 3]]) -> Option<Unmet<u32>> {
         let searches = Cell::new(0);
         let search = |index: usize| {
-            let is_early = searches.replace(searches.get() + 1) < change_after;
-            ready(Ok(if is_early { before[index] } else { after[index] }))
+            let earlier = searches.replace(searches.get() + 1);
+            ready(Ok(markets[earlier.min(markets.len() - 1)][index]))
         };
         futures::executor::block_on(first_unmet(3, search, |offers| *offers > 0)).unwrap()
     }
 
     #[test]
     fn a_steady_market_shows_the_first_condition_that_excludes_every_offer() {
-        let steady = |offers| diagnose(offers, 0, offers);
-        assert_eq!(steady([5, 2, 1]), None);
-        assert_eq!(steady([5, 2, 0]), Some(Unmet { index: 2, without: Some(2), with: 0 }));
-        assert_eq!(steady([5, 0, 0]), Some(Unmet { index: 1, without: Some(5), with: 0 }));
-        assert_eq!(steady([0, 0, 0]), Some(Unmet { index: 0, without: None, with: 0 }));
+        assert_eq!(diagnose(&[[5, 2, 1]]), None);
+        assert_eq!(diagnose(&[[5, 2, 0]]), Some(Unmet { index: 2, without: Some(2), with: 0 }));
+        assert_eq!(diagnose(&[[5, 0, 0]]), Some(Unmet { index: 1, without: Some(5), with: 0 }));
+        assert_eq!(diagnose(&[[0, 0, 0]]), Some(Unmet { index: 0, without: None, with: 0 }));
     }
 
     #[test]
     fn a_condition_is_not_blamed_for_offers_that_other_buyers_have_taken() {
-        let empty = Unmet { index: 0, without: None, with: 0 };
-        assert_eq!(diagnose([5, 5, 5], 2, [0, 0, 0]), Some(empty));
+        let (full, empty) = ([5, 5, 5], [0, 0, 0]);
+        assert_eq!(
+            diagnose(&[full, full, empty]),
+            Some(Unmet { index: 0, without: None, with: 0 })
+        );
         let earlier = Unmet { index: 1, without: Some(3), with: 0 };
-        assert_eq!(diagnose([5, 2, 2], 2, [3, 0, 0]), Some(earlier));
+        assert_eq!(diagnose(&[full, full, [3, 0, 0]]), Some(earlier));
+        assert_eq!(diagnose(&[full, full, empty, full]), None);
     }
 }
