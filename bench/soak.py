@@ -41,6 +41,8 @@ from soak_jobs import Jobs, WrongResult
 
 # Faults and competing buyers can cause these failures. Any other one needs an explanation.
 EXPECTED_FAILURES = {"no_machines", "unchecked", "not_reproducible", "expired", "machines_failed", "rent_ended", "task_ended", "no_stream", "http 503"}
+# Every machine is large and cheap enough for every job, so a refusal that names one of these causes is false.
+FALSE_CAUSE = re.compile(r"matrixai: .*(of memory|of disk space|budget does not cover|matches --where)")
 FAULT_S, CALM_S = (5, 30), (5, 20)
 GROWTH_MAX = 0.05
 # A shorter run only reports growth, because the caches are still filling, and it may end before a job meets the lying worker.
@@ -91,7 +93,8 @@ class Soak:
                 self.violation(f"{kind} {turn}: {error}")
             except CommandError as error:
                 outcome = error.code
-                (self.note if error.code in EXPECTED_FAILURES else self.violation)(f"{kind} {turn}: {error}")
+                is_expected = error.code in EXPECTED_FAILURES and not FALSE_CAUSE.search(str(error))
+                (self.note if is_expected else self.violation)(f"{kind} {turn}: {error}")
             self.outcomes[kind][outcome] += 1
 
     def transfer_money(self) -> None:
