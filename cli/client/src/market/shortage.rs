@@ -17,9 +17,10 @@ pub(crate) struct Unmet<T> {
 }
 
 /// Returns the first of `conditions` that leaves too few offers, where `search(index)` applies the
-/// conditions up to and including `index`. A condition is blamed only if the earlier ones leave
-/// enough offers between two searches in which it does not. The result is `None` if the conditions
-/// leave enough, or if the offers return during these searches.
+/// conditions up to and including `index`. Three successive searches must confirm a condition's
+/// shortage: one with it finds too few offers, one without it finds enough, and another with it
+/// finds too few again. The first condition needs only one search. The result is `None` if all
+/// conditions leave enough offers, or if the third search finds enough.
 ///
 /// # Errors
 /// Fails if a search fails.
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
     use std::{cell::Cell, future::ready};
 
-    /// Diagnoses a market that has these counts of matching offers in its successive searches, and then stays.
+    /// Diagnoses a market that has these counts of matching offers in successive searches. The last counts repeat.
     fn diagnose(markets: &[[u32; 3]]) -> Option<Unmet<u32>> {
         let searches = Cell::new(0);
         let search = |index: usize| {
