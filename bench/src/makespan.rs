@@ -93,6 +93,8 @@ pub struct MakespanTrial {
     pub lacking: usize,
     /// The work that each core of the other machines still has to do when the job is submitted.
     pub busy: f64,
+    /// The job's `--away` time in seconds, or `None` for the default.
+    pub away_s: Option<u32>,
 }
 
 impl MakespanTrial {
@@ -249,6 +251,7 @@ impl<'a> Run<'a> {
             name: "trial".to_owned(),
             program: Some(v1::Program { argv, ..v1::Program::default() }),
             retries: RETRIES,
+            away_s: self.trial.away_s,
             ..v1::SubmitArray::default()
         };
         if self.trial.busy > 0.0 {

@@ -53,6 +53,8 @@ enum Scenario {
     Stragglers,
     /// Speeds vary, and two machines fail during the run.
     Deaths,
+    /// The same machines fail, and the job does not wait for them (`--away 0`).
+    DeathsWithoutWaiting,
     /// Speeds vary, and task lengths are Pareto-distributed, so a few tasks make up most of the
     /// work.
     Pareto,
@@ -63,12 +65,13 @@ enum Scenario {
     Lacking,
 }
 
-const ALL: [(&str, Scenario); 8] = [
+const ALL: [(&str, Scenario); 9] = [
     ("homogeneous", Scenario::Homogeneous),
     ("heterogeneous", Scenario::Heterogeneous),
     ("mis_estimated", Scenario::MisEstimated),
     ("stragglers", Scenario::Stragglers),
     ("deaths", Scenario::Deaths),
+    ("deaths_without_waiting", Scenario::DeathsWithoutWaiting),
     ("pareto", Scenario::Pareto),
     ("cores", Scenario::Cores),
     ("lacking", Scenario::Lacking),
@@ -84,6 +87,7 @@ impl Scenario {
                 cores: 1,
                 lacking: 2,
                 busy: 20_000_000.0,
+                away_s: None,
             };
         }
         let mut rng = Rng::new(seed);
@@ -104,12 +108,12 @@ impl Scenario {
             | Scenario::Cores
             | Scenario::Lacking => 0,
             Scenario::MisEstimated => MACHINES,
-            Scenario::Stragglers | Scenario::Deaths => 2,
+            Scenario::Stragglers | Scenario::Deaths | Scenario::DeathsWithoutWaiting => 2,
         };
         for pace in paces.iter_mut().take(changed) {
             let factor = match self {
                 Scenario::Stragglers => 0.15,
-                Scenario::Deaths => 0.0,
+                Scenario::Deaths | Scenario::DeathsWithoutWaiting => 0.0,
                 _ => (0.5 * normal(&mut rng)).exp(),
             };
             let speed = pace.0.last().map_or(0.0, |(_, speed)| *speed);
@@ -126,6 +130,7 @@ impl Scenario {
             profiles: paces,
             tasks: costs.iter().map(|cost| cost / sum * BOUND_US).collect(),
             cores,
+            away_s: (self == Scenario::DeathsWithoutWaiting).then_some(0),
             ..MakespanTrial::default()
         }
     }

@@ -68,6 +68,7 @@ fn a_machine_that_lacks_the_program_costs_no_task_and_little_time() {
         cores: 1,
         lacking: 1,
         busy: 10_000_000.0,
+        away_s: None,
     };
     let (took, without) = (trial.run(1).unwrap(), trial.without_lacking().run(1).unwrap());
     assert!((took as f64) < 1.2 * without as f64, "{took} instead of {without}");
