@@ -24,7 +24,11 @@ pub(super) fn position(job: &v1::Job, summary: &ProgressSummary) -> String {
 /// Describes how far a job that trains in rounds is, as in `round 2/6, task 1/3`.
 pub(super) fn round_position(job: &v1::Job) -> String {
     let (rounds, tasks) = job.spec.as_ref().map_or((0, 0), |of| (of.rounds, of.virtual_workers));
-    format!("round {}/{rounds}, task {}/{tasks}", job.rounds_done, job.tasks_done)
+    match job.tasks_done {
+        // The ledger resets this count before it advances the round, which would look like a step back.
+        0 => format!("round {}/{rounds}", job.rounds_done),
+        done => format!("round {}/{rounds}, task {done}/{tasks}", job.rounds_done),
+    }
 }
 
 /// Returns the losses, the throughput and the time remaining, as far as they are known.

@@ -75,9 +75,11 @@ fn a_job_without_live_figures_shows_its_last_checkpoint() {
         "ababababab training; step 16/40, 16 verified, loss 2.000 (validation 2.500)"
     );
     job.steps = None;
+    assert_eq!(progress(&job), "ababababab training; round 1/3, loss 2.000 (validation 2.500)");
+    job.tasks_done = 1;
     assert_eq!(
         progress(&job),
-        "ababababab training; round 1/3, task 0/1, loss 2.000 (validation 2.500)"
+        "ababababab training; round 1/3, task 1/1, loss 2.000 (validation 2.500)"
     );
 }
 
