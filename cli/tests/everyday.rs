@@ -183,6 +183,13 @@ fn scripts_read_one_value(cluster: &Cluster) {
         );
         assert!(error["text"].as_str().is_some_and(|text| !text.is_empty()), "{args:?}");
     }
+    // The job exists, so the error must blame the key.
+    fs::write(cluster.home.path().join("damaged.key"), "no key").unwrap();
+    for key in ["absent.key", "damaged.key"] {
+        let error = error_of(&json(&["job", "status", "writer", "--key", key]));
+        assert_eq!(error["code"], "not_found", "{error}");
+        assert!(error["text"].as_str().unwrap().contains(key), "{error}");
+    }
     // A job's result and the error that explains its failure are also a single JSON value.
     let failed = message(cluster, &["--output", "json", "job", "run", "--wait", "--", "false"]);
     let error = error_of(&failed);
