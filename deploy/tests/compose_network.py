@@ -28,8 +28,9 @@ SMALL_DISKS = ("coordinator-3", "gateway")
 DIRECT = urllib.request.ProxyHandler({})
 
 
-def compose_command() -> list[str]:
-    if subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode == 0:
+def compose_command(docker: Docker) -> list[str]:
+    """Finds Compose in the environment in which the tests will call it, which decides what plugins the client has."""
+    if subprocess.run(["docker", "compose", "version"], env=docker.env, capture_output=True, check=False).returncode == 0:
         return ["docker", "compose"]
     if not shutil.which("docker-compose"):
         pytest.skip("the test needs Docker Compose")
@@ -53,7 +54,7 @@ class Network:
     """The compose file as it is, with an override for small disks and for a Prometheus that waits seconds instead of minutes."""
 
     def __init__(self, docker: Docker, folder: Path) -> None:
-        self.docker, self.folder, self.program = docker, folder, compose_command()
+        self.docker, self.folder, self.program = docker, folder, compose_command(docker)
         (folder / "prometheus").mkdir(parents=True)
         (folder / "prometheus/prometheus.yml").write_text(SETTINGS.replace("15s", "1s"))
         hurried = re.sub(r"for: \w+", "for: 3s", ALERTS).replace("[2m]", "[8s]").replace("[5m]", "[15s]")

@@ -1,5 +1,6 @@
 """A Docker daemon that belongs to the tests, and stand-ins for the images that they cannot pull."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -26,6 +27,10 @@ class Docker:
         self.env = {**os.environ, "DOCKER_HOST": f"unix://{self.socket}", "DOCKER_CONFIG": str(folder / "client")}
         # BuildKit needs a plugin that distributions package separately.
         self.env |= {"DOCKER_BUILDKIT": "0", "COMPOSE_DOCKER_CLI_BUILD": "0", "COMPOSE_HTTP_TIMEOUT": str(DEADLINE_S)}
+        # The client ignores the user's settings, such as proxies, but needs the user's plugins, because Compose may be one of them.
+        plugins = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker").absolute() / "cli-plugins"
+        (folder / "client").mkdir()
+        (folder / "client/config.json").write_text(json.dumps({"cliPluginsExtraDirs": [str(plugins)]}))
         (folder / "daemon.json").write_text("{}")
         self.start()
 
