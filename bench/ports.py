@@ -90,6 +90,8 @@ def measure(network: Network, sshd: str) -> None:
     network.output("hub", ["run", "--detach", "--name", "source", "--", "python3", "-c", SOURCE])
     subprocess.run(["ssh-keygen", "-q", "-N", "", "-t", "ed25519", "-f", home / "key"], check=True)
     settings = [f"-oAuthorizedKeysFile={home}/key.pub", "-oStrictModes=no", "-oPidFile=none"]
+    # Debian's sshd refuses to start without this directory, which otherwise only its service creates.
+    os.makedirs("/run/sshd", mode=0o755, exist_ok=True)
     subprocess.run([*internet.on("machine"), sshd, "-f/dev/null", f"-h{home}/key", f"-p{SSH_PORT}", *settings], check=True)
     clients = {"nat": "client-nat", "no-udp": "client-no-udp"}
     for kind, client in clients.items():
