@@ -24,6 +24,19 @@ pub struct SentTransfer {
     pub acked: Option<Acked>,
 }
 
+impl SentTransfer {
+    /// Returns the time of the acknowledgement if it shows that the cluster has committed a command
+    /// without coordinator `faulty` after `fault_us`. Both times are in microseconds.
+    ///
+    /// An earlier transfer shows nothing, because a follower can still acknowledge what the old
+    /// leader has committed.
+    #[must_use]
+    pub fn recovery_us(&self, faulty: usize, fault_us: u64) -> Option<u64> {
+        let acked = self.acked.filter(|acked| acked.node != faulty && self.invoked_us > fault_us);
+        acked.map(|acked| acked.at_us)
+    }
+}
+
 /// The cluster's acknowledgement of a transfer, as the client received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acked {
@@ -55,4 +68,20 @@ pub struct Journal {
     pub sent: Vec<SentTransfer>,
     /// The balance reads that the clients made, in no particular order.
     pub reads: Vec<Read>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Acked, SentTransfer};
+
+    #[test]
+    fn only_a_transfer_that_was_sent_after_a_fault_ends_the_downtime() {
+        let recovery_us = |invoked_us, node| {
+            let acked = Some(Acked { at_us: 500, index: 1, node });
+            SentTransfer { id: [0; 16], sink: 0, invoked_us, acked }.recovery_us(0, 100)
+        };
+        assert_eq!(recovery_us(101, 1), Some(500));
+        assert_eq!(recovery_us(99, 1), None);
+        assert_eq!(recovery_us(101, 0), None);
+    }
 }

@@ -7,9 +7,9 @@
 //! cluster is bootstrapped with that binary and receives a rolling upgrade before any fault is
 //! injected.
 //!
-//! Downtime is measured from the fault to the next acknowledgement by another coordinator, as seen
-//! by 64 clients. The clients' history must be linearizable and match the exported log. Without
-//! loop devices, `full_disk` is reported as skipped.
+//! Downtime lasts from the fault until another coordinator acknowledges a command that one of 64
+//! clients has sent after the fault. The clients' history must be linearizable and match the
+//! exported log. Without loop devices, `full_disk` is reported as skipped.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -270,7 +270,7 @@ async fn log(cluster: &LocalCluster) -> Result<Vec<(u64, [u8; 16])>> {
     Ok(ids)
 }
 
-/// The downtime that each fault caused, measured until the next acknowledgement.
+/// The downtime that each fault caused.
 #[derive(Debug, Default)]
 struct Faults {
     failover: Latencies,
@@ -348,18 +348,18 @@ impl FaultInjector {
 
     async fn kill_leader(&mut self) -> Result<()> {
         let leader = self.steady().await?;
-        let (since, waiting) = self.watch(leader);
+        let since = self.shared.now_us();
         self.cluster.coordinators[leader].kill()?;
-        let failover = self.answered(since, waiting).await?;
+        let failover = self.downtime(since, leader).await?;
         self.faults.failover.push(failover);
         self.cluster.coordinators[leader].restart()
     }
 
     async fn pause_leader(&mut self) -> Result<()> {
         let leader = self.steady().await?;
-        let (since, waiting) = self.watch(leader);
+        let since = self.shared.now_us();
         self.cluster.coordinators[leader].pause()?;
-        let downtime = self.answered(since, waiting).await;
+        let downtime = self.downtime(since, leader).await;
         tokio::time::sleep(LINGER).await;
         self.cluster.coordinators[leader].resume()?;
         self.faults.paused.push(downtime?);
@@ -368,9 +368,9 @@ impl FaultInjector {
 
     async fn partition_leader(&mut self) -> Result<()> {
         let leader = self.steady().await?;
-        let (since, waiting) = self.watch(leader);
+        let since = self.shared.now_us();
         self.proxies.set_partitions(Partitions::isolate(leader, self.cluster.coordinators.len()));
-        let downtime = self.answered(since, waiting).await;
+        let downtime = self.downtime(since, leader).await;
         tokio::time::sleep(LINGER).await;
         self.proxies.set_partitions(Partitions::default());
         self.faults.cut.push(downtime?);
@@ -382,11 +382,11 @@ impl FaultInjector {
         for coordinator in &mut self.cluster.coordinators {
             coordinator.kill()?;
         }
-        let (since, waiting) = self.watch(usize::MAX);
+        let since = self.shared.now_us();
         for coordinator in &mut self.cluster.coordinators {
             coordinator.restart()?;
         }
-        let downtime = self.answered(since, waiting).await?;
+        let downtime = self.downtime(since, usize::MAX).await?;
         self.faults.all.push(downtime);
         Ok(())
     }
@@ -399,16 +399,14 @@ impl FaultInjector {
         if let Err(reason) = &self.disks {
             return Ok(json!(format!("skipped: {reason}")));
         }
-        let (_, elsewhere) = self.watch(leader);
         self.fill(leader, true)?;
         let served = async {
             let (refused_us, lacks) = self.wait_for_disk_full(leader).await?;
-            let answered_us = self.with_timeout("another coordinator answers", elsewhere).await?;
-            Result::Ok((refused_us, lacks, answered_us))
+            Result::Ok((self.downtime(refused_us, leader).await?, lacks))
         }
         .await;
         self.fill(leader, false)?;
-        let (refused_us, lacks, answered_us) = served?;
+        let (downtime, lacks) = served?;
         let freed_us = self.shared.now_us();
         let whole = async {
             while !matches!(
@@ -424,7 +422,7 @@ impl FaultInjector {
             return Err("the coordinator with the full disk exited".to_owned());
         }
         Ok(json!({
-            "next_ack_elsewhere_ms": rounded(answered_us.saturating_sub(refused_us) as f64 / 1e3),
+            "next_ack_elsewhere_ms": rounded(downtime.as_secs_f64() * 1e3),
             "recovered_ms": rounded(recovered_us as f64 / 1e3),
             "path": lacks.path,
             "needed_bytes": lacks.needed_bytes,
@@ -463,15 +461,12 @@ impl FaultInjector {
         ))
     }
 
-    /// Returns the current time and a future that resolves at the next acknowledgement by a
-    /// coordinator other than `than`.
-    fn watch(&self, than: usize) -> (u64, impl Future<Output = u64> + use<>) {
-        (self.shared.now_us(), self.shared.acked_elsewhere(than))
-    }
-
-    async fn answered(&self, since: u64, waiting: impl Future<Output = u64>) -> Result<Duration> {
-        let at = self.with_timeout("another coordinator answers", waiting).await?;
-        Ok(Duration::from_micros(at.saturating_sub(since)))
+    /// Waits until the cluster commits commands without coordinator `faulty`, and returns the time
+    /// since the fault began at `since_us`.
+    async fn downtime(&self, since_us: u64, faulty: usize) -> Result<Duration> {
+        let recovered = self.shared.recovered(faulty);
+        let at_us = self.with_timeout("another coordinator answers", recovered).await?;
+        Ok(Duration::from_micros(at_us.saturating_sub(since_us)))
     }
 
     async fn with_timeout<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T> {

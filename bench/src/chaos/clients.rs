@@ -46,8 +46,8 @@ pub struct SharedClientState {
     pub started: Instant,
     /// The ledger time at the start of the run, in milliseconds.
     pub ledger_ms: u64,
-    /// The number of acknowledgements so far, and the most recent one.
-    pub acks: watch::Sender<(u64, Option<Acked>)>,
+    /// The number of acknowledgements so far, and the most recently acknowledged transfer.
+    pub acks: watch::Sender<(u64, Option<SentTransfer>)>,
     next: AtomicU64,
 }
 
@@ -71,18 +71,16 @@ impl SharedClientState {
         self.acks.borrow().0
     }
 
-    /// Waits for the next acknowledgement by a coordinator other than the given one, and returns
-    /// its arrival time in microseconds.
-    pub fn acked_elsewhere(&self, than: usize) -> impl Future<Output = u64> + use<> {
-        let mut acks = self.acks.subscribe();
-        async move {
-            loop {
-                // The channel's sender lives as long as the clients do, so the wait cannot fail.
-                let _ = acks.changed().await;
-                let (_, newest) = *acks.borrow_and_update();
-                if let Some(acked) = newest.filter(|acked| acked.node != than) {
-                    return acked.at_us;
-                }
+    /// Waits until an acknowledgement shows that the cluster has recovered from a fault that
+    /// coordinator `faulty` has just suffered, and returns its arrival time in microseconds.
+    pub async fn recovered(&self, faulty: usize) -> u64 {
+        let (fault_us, mut acks) = (self.now_us(), self.acks.subscribe());
+        loop {
+            // The wait cannot fail, because `self` owns the channel's sender.
+            let _ = acks.changed().await;
+            let newest = acks.borrow_and_update().1.clone();
+            if let Some(at_us) = newest.and_then(|sent| sent.recovery_us(faulty, fault_us)) {
+                return at_us;
             }
         }
     }
@@ -120,9 +118,8 @@ impl SharedClientState {
                     let at_us = self.now_us();
                     return match read_outcome(&answer) {
                         Ok(index) => {
-                            let acked = Acked { at_us, index, node };
-                            sent.acked = Some(acked);
-                            self.acks.send_modify(|acks| *acks = (acks.0 + 1, Some(acked)));
+                            sent.acked = Some(Acked { at_us, index, node });
+                            self.acks.send_modify(|acks| *acks = (acks.0 + 1, Some(sent.clone())));
                             (sent, None)
                         }
                         Err(refusal) => (sent, Some(refusal)),
