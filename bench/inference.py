@@ -18,7 +18,7 @@ the Hugging Face cache. Each case prints one JSON object, and the exit status is
     memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights. Such a
               worker restarts itself with a frugal allocator, without which the kernel kills it during the fine-tuning.
 
-On two cores of an Intel Xeon, these costs limit the cases:
+On two cores of an Intel Xeon at 2.6 GHz, these costs limit the cases:
 
     batch     The answers would take 23.9 s at the machines' summed speed. The checks add 1.1 s, and the answers take 1.5 s more than in a
               single process. For 3.3 s the machines neither answer nor check, while they are rented, load the model, and wait for the beacon.
