@@ -110,6 +110,7 @@ scenarios![
     seconds,
     fetching,
     silent,
+    silent_offline,
     small,
     sponsors,
     stakes,

@@ -7,7 +7,12 @@
 //! (`arrays/tenancy.rs`), and ends when the order can supply no more.
 
 use super::{close, grace, lease, matching, renting};
-use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
+use crate::{
+    closing::CloseReason,
+    context::Context,
+    ids::{JobId, MachineId},
+    state::State,
+};
 
 impl State {
     /// Returns whether a job's owner works in its only task through streams.
@@ -46,6 +51,9 @@ fn ending(state: &State, job: JobId) -> Option<(CloseReason, &'static str)> {
         if machine.is_some_and(|machine| matching::has_withdrawn(state, machine, row)) {
             return Some((CloseReason::Seller, "Its machine no longer provides what it needs."));
         }
+        if is_ended_by_seller(state, job, lease.machine) {
+            return Some((CloseReason::Seller, "Its provider has ended the rental."));
+        }
         let reason = if machine.is_some_and(|machine| !grace::has_time(state, machine, &row.spec)) {
             "Its rental has ended."
         } else {
@@ -64,4 +72,10 @@ fn ending(state: &State, job: JobId) -> Option<(CloseReason, &'static str)> {
     } else {
         (CloseReason::Expired, "Its order ended before a machine could be rented for it.")
     })
+}
+
+/// Returns whether a machine's seller has ended the rental that a job had ordered on it.
+fn is_ended_by_seller(state: &State, job: JobId, machine: MachineId) -> bool {
+    let mut rentals = lease::rentals(state, job).filter_map(|id| state.agreements.get(&id));
+    rentals.any(|row| row.machine == machine && row.closed == Some(CloseReason::Seller))
 }

@@ -140,7 +140,8 @@ pub(crate) fn on_idle(state: &mut State, now_ms: u64, machine: MachineId) {
     }
 }
 
-/// Restores an unresponsive machine once it has answered all of its row challenges.
+/// Restores an unresponsive machine once it has no open row challenge. The coordinators can settle a
+/// challenge without an answer, so the machine may be offline.
 pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let has_open_challenges = !leases::queue(state, machine).rows.is_empty();
     let Some(row) = state
@@ -152,18 +153,21 @@ pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) 
         return;
     };
     (row.suspended, row.until_answered) = (false, false);
+    let is_online = row.online;
     if !row.revoked {
         state.machines.by_memory.insert((row.inventory.ram_bytes, machine), row.owner);
     }
     ctx.event(
         "machine.restored",
         machine,
-        format!("Machine {machine} has answered its row challenges and gets work again."),
+        format!("Machine {machine} has no open row challenge, and can get work again."),
     );
     lifecycle::machine_online(state, ctx.now_ms, machine);
     index_sync::machine_changed(state, ctx, machine);
     returns::on_pause_changed(state, ctx, machine);
-    machine_online(state, ctx, machine);
+    if is_online {
+        machine_online(state, ctx, machine);
+    }
 }
 
 /// Handles a coordinator's report that it has a live session with a machine.
