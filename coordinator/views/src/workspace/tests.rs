@@ -168,6 +168,13 @@ fn a_continuation_keeps_the_settings_and_quotes_the_users_text() {
 }
 
 #[test]
+fn the_command_for_a_new_workspace_omits_the_condition_that_a_volume_adds() {
+    let job = changed(job("cancelled", ""), |array| array.query += " && storage == \"yes\"");
+    let command = commands(&job, None).pop().unwrap();
+    assert!(command.starts_with("matrixai rent") && !command.contains("--where"), "{command}");
+}
+
+#[test]
 fn the_command_for_a_new_workspace_keeps_the_encryption() {
     let mut job = job("cancelled", "");
     let array = job.array.as_mut().unwrap();
