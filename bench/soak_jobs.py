@@ -6,7 +6,8 @@ import shutil
 import urllib.error
 import urllib.request
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -132,13 +133,15 @@ class Jobs:
 
         def is_signed() -> bool:
             _, warnings = self.cluster.run_with_stderr(f"proof make --job {job} {out}", key="table")
-            has_majority = 2 * len(json.loads((out / "proof/signatures.json").read_text())) > COORDINATORS
+            # The record and the receipt are signed separately, and the command warns about either.
+            signers, receipt = (json.loads((out / name).read_text()) for name in ("proof/signatures.json", "receipt.json"))
+            has_majority = 2 * len(signers) > COORDINATORS and "signatures" in receipt
             expect("collect more signatures" in warnings, not has_majority)
             self.repeated_proofs += not has_majority
             return has_majority
 
         # A restarted coordinator may still be unable to sign when the next one has a fault. The command then asks to be repeated.
-        until(f"a majority has signed the record of {job}", is_signed)
+        until(f"a majority has signed the record and the receipt of {job}", is_signed)
         expect(self.cluster.run(f"proof verify --all {out}", key="table")["holds"], True)
         shutil.rmtree(out)
 
@@ -157,17 +160,28 @@ class Jobs:
             self.saved["volume"].add(str(turn))
         self.check_volume("volume")
 
+    @contextmanager
+    def blaming_provider(self, workspace: str) -> Iterator[None]:
+        """Turns the error of a command on a workspace into `machines_failed`, if the ledger confirms that its machine is the cause."""
+        try:
+            yield
+        except CommandError as error:
+            job = self.cluster.run(f"job show {workspace}", key="workspace")
+            # A full disk can end a workspace, and the lying worker vanishes for good.
+            has_failed = error.code == "job_closed" and job["fault"] == "provider"
+            is_lost = error.code == "unreachable" and ("is unreachable" in job["reason"] or any(of["lost"] for of in job["machines"]))
+            if has_failed or is_lost:
+                raise CommandError("machines_failed", str(error)) from error
+            raise
+
     def workspace(self, turn: int) -> None:
         job = self.cluster.run(f"rent {RENT} {BOX} --detach", key="workspace")["job"]
         try:
-            self.cluster.run(f"ssh {job} --", f"echo {turn} >> /data/turns", key="workspace")
-        except CommandError as error:
-            # A full disk can end a workspace, which the ledger must then blame on its provider.
-            if error.code == "job_closed" and self.cluster.run(f"job show {job}", key="workspace")["fault"] == "provider":
-                raise CommandError("machines_failed", str(error)) from error
-            raise
+            with self.blaming_provider(job):
+                self.cluster.run(f"ssh {job} --", f"echo {turn} >> /data/turns", key="workspace")
         finally:
-            stopped = self.cluster.run(f"stop {job}", key="workspace")
+            with self.blaming_provider(job):
+                stopped = self.cluster.run(f"stop {job}", key="workspace")
         if not stopped.get("unsaved_volumes") and not stopped.get("unconfirmed_saves"):
             self.saved["workspace"].add(str(turn))
         self.check_volume("workspace")
