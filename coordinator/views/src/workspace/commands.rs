@@ -132,8 +132,8 @@ fn without_trust(query: &str) -> &str {
 
 /// Removes the conditions that `rent` appends to the user's query from a canonical query.
 fn own_conditions<'a>(query: &'a str, owner: &[u8]) -> &'a str {
-    let is_foreign = format!("owner != \"{}\"", hex::encode(owner));
-    let appended = ["storage == \"yes\"", "streams == \"yes\"", &is_foreign];
+    let other_owner = format!("owner != \"{}\"", hex::encode(owner));
+    let appended = ["storage == \"yes\"", "streams == \"yes\"", &other_owner];
     appended.into_iter().fold(query, |query, condition| match query.strip_suffix(condition) {
         Some("") => "",
         Some(rest) => rest.strip_suffix(" && ").unwrap_or(query),
