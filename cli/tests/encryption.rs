@@ -18,14 +18,11 @@ use std::{
 
 const OWN: &str = "programs = 'owner'\ncores = 1\n";
 
-/// Adds a worker of this owner, and waits until jobs can be encrypted for it.
+/// Adds a worker of this owner, and waits until it can run encrypted jobs.
 fn add_machine(owner: &Person, cluster: &mut Cluster, join: &str, settings: &str) {
-    let ready =
-        || owner.json("machine list", "").to_string().matches(r#""encryption":true"#).count();
-    let before = ready();
     let join = if join.is_empty() { cluster.addresses().join(",") } else { join.to_owned() };
     owner.add_worker_joining(cluster, &join, settings);
-    cluster.until("the machine has declared its features", |_| ready() > before);
+    owner.wait_for_machine(cluster.workers.last().unwrap(), "encryption");
 }
 
 /// Runs a command with this standard input, and returns its exit status and both outputs.

@@ -18,16 +18,7 @@ fn another_account_sees_nothing_until_it_is_invited() {
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     // The first of two machines returns a failing task, and reports the reason to the ledger.
     let data = [(); 2].map(|()| me.add_worker(&mut cluster, "programs = 'owner'\n"));
-    cluster.until("both machines are there", |cluster| {
-        cluster
-            .run(&["machine", "list", "--key", "me.key"])
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|row| row["features"].is_object())
-            .count()
-            == 2
-    });
+    cluster.workers.iter().for_each(|worker| me.wait_for_machine(worker, "streams"));
     me.env.push(("TOKEN", SECRET.to_owned()));
     me.write("confidential/rows", "confidential rows\n");
     me.write("lines", "confidential line\n");

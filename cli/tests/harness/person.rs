@@ -1,6 +1,6 @@
 //! A simulated command-line user with their own key and working directory.
 
-use super::{Cluster, PROGRAM, Process};
+use super::{Cluster, PROGRAM, Process, until};
 use serde_json::Value;
 use std::{
     fs,
@@ -76,6 +76,19 @@ impl Person {
             ],
         ));
         directory.join("data")
+    }
+
+    /// Waits until the machine of one of this user's workers is online and has declared a feature. The ledger records
+    /// these two facts in separate entries, in either order, and the scheduler ignores a machine until it has both.
+    pub fn wait_for_machine(&self, worker: &Process, feature: &str) {
+        let id = worker.text("machine");
+        until(&format!("the machine is online and has declared `{feature}`"), || {
+            self.json("machine list", "").as_array().unwrap().iter().any(|machine| {
+                machine["id"] == id
+                    && machine["status"] != "offline"
+                    && machine["features"][feature] == true
+            })
+        });
     }
 
     pub fn write(&self, path: &str, text: &str) {

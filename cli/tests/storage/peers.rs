@@ -121,9 +121,7 @@ fn six_machines_share_an_input_although_one_is_killed_and_one_sends_wrong_parts(
     for _ in 0..6 {
         me.add_worker_joining(&mut cluster, &join, &format!("{OWN}[artifacts]\nshare = true\n"));
     }
-    let has_six =
-        |words| me.json(words, "").to_string().matches(r#""shares_inputs":true"#).count() == 6;
-    cluster.until("all machines have declared their features", |_| has_six("machine list"));
+    cluster.workers.iter().for_each(|worker| me.wait_for_machine(worker, "shares_inputs"));
     // The liar is first in the ranking for the first part, so that the others must ask it.
     let rank = |worker: &usize| {
         sha256(&[
