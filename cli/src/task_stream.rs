@@ -97,7 +97,7 @@ impl RemoteTask {
         waits: bool,
         on_wait: impl Fn(),
     ) -> Result<(ResumableStream, StreamDriver)> {
-        let id = envelope::random().map_err(|error| Error::local("generate an id", error))?;
+        let id = new_stream_id()?;
         let mut attempts = 0;
         let link = loop {
             let linked = match self.link(id, false).await {
@@ -118,7 +118,7 @@ impl RemoteTask {
         Ok((stream, StreamDriver(tokio::spawn(self.carry(id, carrier, link)))))
     }
 
-    async fn carry(self, id: [u8; 16], carrier: Carrier, mut link: Link) -> Result<()> {
+    async fn carry(self, mut id: [u8; 16], carrier: Carrier, mut link: Link) -> Result<()> {
         loop {
             match link.carry(&carrier).await {
                 Ok(()) => return Ok(()),
@@ -127,15 +127,21 @@ impl RemoteTask {
                 }
                 Err(_) => {}
             }
-            let resumed = timeout(RESUME_TIMEOUT, self.resume(id)).await;
+            let resumed = timeout(RESUME_TIMEOUT, self.resume(&mut id, &carrier)).await;
             link = resumed.unwrap_or_else(|_| Err(lost("it did not return within 5 minutes")))?;
         }
     }
 
-    async fn resume(&self, id: [u8; 16]) -> Result<Link> {
+    async fn resume(&self, id: &mut [u8; 16], carrier: &Carrier) -> Result<Link> {
+        let mut resumes = true;
         loop {
-            match self.link(id, true).await {
+            match self.link(*id, resumes).await {
                 Ok(Ok(link)) => return Ok(link),
+                // The client finishes a handshake before the worker does. If the first link fails
+                // in between, the worker does not know the stream although the task is running.
+                Ok(Err(StreamRefusal::Ended)) if resumes && !carrier.peer_has_answered() => {
+                    (*id, resumes) = (new_stream_id()?, false);
+                }
                 Ok(Err(StreamRefusal::Ended | StreamRefusal::NotRunning)) => {
                     return Err(lost("the task or its worker has stopped"));
                 }
@@ -232,6 +238,10 @@ impl RemoteTask {
         };
         Error::refused(text).named(name)
     }
+}
+
+fn new_stream_id() -> Result<[u8; 16]> {
+    envelope::random().map_err(|error| Error::local("generate an id", error))
 }
 
 /// Returns the error for a stream that ended before its work was done.

@@ -1,6 +1,8 @@
 //! Tests of `ssh` and `port`, with real containers and the real OpenSSH programs.
 #![allow(clippy::unwrap_used)]
 
+mod first_link;
+
 use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
 use serde_json::json;
 use std::{

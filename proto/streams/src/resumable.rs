@@ -73,6 +73,8 @@ struct Buffers {
     incoming: VecDeque<u8>,
     consumed: u64,
     peer_has_ended: bool,
+    /// Whether the peer has sent its offset on any link.
+    peer_has_answered: bool,
     /// Whether the application has dropped the stream, so that incoming data is discarded.
     is_abandoned: bool,
     /// Whether the carrier has been dropped, so that no more links will come.
@@ -280,7 +282,14 @@ impl Carrier {
         };
         to.write_u64_le(received).await?;
         let offset = from.read_u64_le().await?;
+        self.0.lock().peer_has_answered = true;
         tokio::try_join!(self.send(to, offset), self.receive(from)).map(drop)
+    }
+
+    /// Returns whether the peer has answered on any link. Until it has, none of the application's
+    /// bytes has been sent, so the stream can start again with another peer.
+    pub fn peer_has_answered(&self) -> bool {
+        self.0.lock().peer_has_answered
     }
 
     async fn send(&self, mut to: impl AsyncWrite + Unpin, offset: u64) -> io::Result<()> {

@@ -94,6 +94,16 @@ proptest! {
 }
 
 #[tokio::test]
+async fn no_data_is_sent_before_the_peer_has_answered() {
+    let ((mut stream, carrier), offset, mut sent) = (resumable(), 0_u64.to_le_bytes(), Vec::new());
+    stream.write_all(b"request").await.unwrap();
+    carrier.run(&offset[..7], &mut sent).await.unwrap_err();
+    assert_eq!((carrier.peer_has_answered(), &sent[..]), (false, &offset[..]));
+    carrier.run(&offset[..], sink()).await.unwrap_err();
+    assert!(carrier.peer_has_answered());
+}
+
+#[tokio::test]
 async fn a_peer_that_ignores_the_window_is_refused() {
     let mut frame = vec![DATA];
     frame.extend((FRAME_BYTES_MAX as u64).to_le_bytes());
