@@ -8,7 +8,6 @@ variables for it, and with `BUCKET_FILES`, the URL below which objects can be re
 standard input closes.
 """
 
-import contextlib
 import json
 import socket
 import subprocess
@@ -21,9 +20,12 @@ KEY, SECRET = "test-access-key", "test-secret-of-the-bucket"
 START_S = 180
 
 
-def free_ports(names: list[str]) -> dict[str, int]:
-    with contextlib.ExitStack() as stack:
-        return {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
+def reserve_port() -> socket.socket:
+    """Binds a free port. With SO_REUSEADDR, the server can listen on it, but no other socket is assigned it."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return reservation
 
 
 def is_ready(files: str, s3_port: int) -> bool:
@@ -42,7 +44,8 @@ def main() -> None:
     directory.mkdir(parents=True, exist_ok=True)
     identity = {"name": "test", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin", "Read", "Write", "List"]}
     (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    ports = free_ports([f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")])
+    reservations = {f"{part}.port{kind}": reserve_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
+    ports = {name: reservation.getsockname()[1] for name, reservation in reservations.items()}
     command = ["weed", "server", "-s3", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3.config=s3.json"]
     command += ["-s3.port.iceberg=0", "-volume.max=64", "-master.volumeSizeLimitMB=2048", "-master.raftHashicorp", "-master.telemetry=false"]
     command += [f"-{name}={port}" for name, port in ports.items()]

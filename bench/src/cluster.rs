@@ -1,9 +1,7 @@
 //! Runs real coordinators as child processes on loopback, each in its own directory.
 //!
 //! Each child exits when its standard input pipe closes, so no child outlives this process. A
-//! killed coordinator restarts in the same directory on the same ports. Those ports are below the
-//! ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy
-//! the port before the coordinator returns.
+//! killed coordinator restarts in the same directory on the same ports.
 
 use crate::{Result, cargo::cargo, measure, with_context};
 use matrixai_coordinator::bootstrap;
@@ -14,16 +12,17 @@ use matrixai_proto::{
         cluster_client::ClusterClient,
     },
 };
+use matrixai_transport::ReservedPort;
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::{
     env, fs,
     io::{BufRead as _, BufReader, Write as _},
-    net::TcpListener,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tempfile::TempDir;
@@ -37,9 +36,6 @@ const CALL_WAIT: Duration = Duration::from_secs(5);
 /// The time within which a quorum must elect a leader and apply the log, even on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
-/// The lowest port for a coordinator, followed by the number of random ports to try.
-const PORT_MIN: u16 = 10_000;
-const PORT_TRIES: usize = 1_000;
 /// The beacon interval and the number of beacon rounds per epoch. Both match the defaults of
 /// `cluster init`, so that their cost is included in the results.
 const BEAT_MS: u64 = 1_000;
@@ -99,6 +95,7 @@ pub fn program(given: Option<PathBuf>) -> Result<PathBuf> {
 #[derive(Debug)]
 pub struct Coordinator {
     child: Child,
+    ports: Arc<[ReservedPort]>,
     program: PathBuf,
     /// The coordinator's directory, which contains `data` and `log.txt`.
     pub directory: PathBuf,
@@ -114,15 +111,16 @@ impl Coordinator {
     /// # Errors
     /// Fails if the coordinator does not start.
     pub fn start(program: &Path, directory: &Path) -> Result<Self> {
-        Self::start_at(program, directory, &free_address()?, &free_address()?)
+        Self::start_at(program, directory, reserve_ports(2)?.into())
     }
 
-    fn start_at(program: &Path, directory: &Path, grpc: &str, web: &str) -> Result<Self> {
+    fn start_at(program: &Path, directory: &Path, ports: Arc<[ReservedPort]>) -> Result<Self> {
+        let [grpc, web] = [0, 1].map(|at| ports[at].address().to_string());
         let what = format!("start a coordinator in {}", directory.display());
         fs::create_dir_all(directory).map_err(with_context(&what))?;
         let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("log.txt"));
         let mut child = Command::new(program)
-            .args(["coordinator", "--data", "data", "--grpc", grpc, "--web", web])
+            .args(["coordinator", "--data", "data", "--grpc", &grpc, "--web", &web])
             .arg("--exit-with-parent")
             .current_dir(directory)
             .env_remove("MATRIXAI_CLUSTER")
@@ -145,6 +143,7 @@ impl Coordinator {
         let address = ready.grpc.clone();
         Ok(Self {
             child,
+            ports,
             program: program.to_owned(),
             directory: directory.to_owned(),
             ready,
@@ -175,8 +174,7 @@ impl Coordinator {
     /// # Errors
     /// Fails if the coordinator does not start.
     pub fn restart(&mut self) -> Result<()> {
-        let mut again =
-            Self::start_at(&self.program, &self.directory, &self.ready.grpc, &self.ready.web)?;
+        let mut again = Self::start_at(&self.program, &self.directory, self.ports.clone())?;
         again.address = std::mem::take(&mut self.address);
         *self = again;
         Ok(())
@@ -241,21 +239,9 @@ impl Drop for Coordinator {
     }
 }
 
-/// Returns a loopback address with a free port below the ephemeral range.
-fn free_address() -> Result<String> {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
-        .map_err(with_context("read the port range"))?;
-    let first = range.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
-    let below = first.unwrap_or(u16::MAX).saturating_sub(PORT_MIN).max(1);
-    for _ in 0..PORT_TRIES {
-        let draw =
-            u16::from_le_bytes(envelope::random().map_err(with_context("pick a random port"))?);
-        let address = format!("127.0.0.1:{}", PORT_MIN + draw % below);
-        if TcpListener::bind(&address).is_ok() {
-            return Ok(address);
-        }
-    }
-    Err(format!("no free port in {PORT_TRIES} tries"))
+/// Reserves loopback ports, which no other connection can occupy before their server listens.
+pub(crate) fn reserve_ports(count: usize) -> Result<Vec<ReservedPort>> {
+    (0..count).map(|_| ReservedPort::new().map_err(with_context("reserve a port"))).collect()
 }
 
 /// Returns the status of the coordinator at an address.

@@ -6,7 +6,6 @@ use crate::{Result, cluster, people::EncodedRequest, wire, with_context};
 use prost::{Message, bytes::Bytes};
 use std::{
     fs,
-    net::TcpListener,
     path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
@@ -82,7 +81,10 @@ impl Etcd {
     /// # Errors
     /// Fails if `etcd` is not installed or no leader is elected within half a minute.
     pub async fn start(home: &Path) -> Result<Self> {
-        let (clients, peers) = (free_addresses(3)?, free_addresses(3)?);
+        let ports = cluster::reserve_ports(6)?;
+        let mut clients: Vec<String> =
+            ports.iter().map(|port| port.address().to_string()).collect();
+        let peers = clients.split_off(3);
         let all: Vec<String> = peers
             .iter()
             .enumerate()
@@ -197,14 +199,4 @@ fn put(key: usize, bytes: usize) -> PutRequest {
 
 fn ready(message: &impl Message, commands: u32) -> EncodedRequest {
     EncodedRequest { request: message.encode_to_vec().into(), commands }
-}
-
-/// Returns addresses whose ports were just free, because etcd cannot pick its own ports.
-fn free_addresses(count: usize) -> Result<Vec<String>> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").map_err(with_context("find a free port")))
-        .collect::<Result<_>>()?;
-    let address =
-        |listener: &TcpListener| listener.local_addr().map_err(with_context("find a free port"));
-    listeners.iter().map(|listener| address(listener).map(|address| address.to_string())).collect()
 }

@@ -6,11 +6,11 @@ use crate::{
     arrays::{KEY, own_workers},
     harness::{Cluster, DEADLINE, PROGRAM},
 };
+use matrixai_transport::ReservedPort;
 use serde_json::Value;
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _},
-    net::TcpListener,
     os::unix::fs::PermissionsExt as _,
     process::{Command, Output, Stdio},
     time::{Duration, Instant},
@@ -214,9 +214,8 @@ fn scripts_read_one_value(cluster: &Cluster) {
 #[test]
 fn no_subcommand_hangs_on_an_unreachable_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    // Binding and releasing a port gives an address where nothing listens. Its immediate reuse is
-    // unlikely.
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let closed = ReservedPort::new().unwrap();
+    let address = closed.address().to_string();
     let run = |args: &[&str]| {
         let mut command = Command::new(PROGRAM);
         command

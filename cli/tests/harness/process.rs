@@ -1,14 +1,21 @@
 //! A coordinator or worker process that a test starts, pauses, restarts and kills.
 
-use super::{DEADLINE, PROGRAM};
+use super::{COORDINATOR, DEADLINE, PROGRAM};
+use matrixai_transport::ReservedPort;
 use serde_json::Value;
 use std::{
     fs,
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError, channel},
+    },
 };
+
+/// The file in a coordinator's directory that holds the ports of its first start.
+pub(super) const SAVED_PORTS: &str = "data/ports.json";
 
 /// A running child process, which is killed on drop.
 #[derive(Debug)]
@@ -20,6 +27,8 @@ pub struct Process {
     program: PathBuf,
     args: Vec<String>,
     directory: PathBuf,
+    /// A coordinator's ports, which another test must not be assigned between two of its runs.
+    ports: Arc<[ReservedPort]>,
 }
 
 impl Process {
@@ -41,8 +50,19 @@ impl Process {
             .append(true)
             .open(directory.join("log.txt"))
             .unwrap();
-        let mut child = Command::new(program)
-            .args(args)
+        let mut command = Command::new(program);
+        let ports = match args.strip_prefix(&COORDINATOR) {
+            Some(options) if !directory.join(SAVED_PORTS).exists() => {
+                let ports = reserve_ports(&mut command);
+                command.args(options);
+                ports
+            }
+            _ => {
+                command.args(args);
+                Arc::default()
+            }
+        };
+        let mut child = command
             .arg("--exit-with-parent")
             .current_dir(directory)
             .stdin(Stdio::piped())
@@ -69,6 +89,7 @@ impl Process {
             program: program.to_owned(),
             args,
             directory: directory.to_owned(),
+            ports,
         })
     }
 
@@ -130,7 +151,11 @@ impl Process {
     /// the tail of its log as the error.
     pub fn respawn(&self, program: &Path) -> Result<Self, String> {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
-        Self::attempt(program, &self.directory, &args)
+        let mut next = Self::attempt(program, &self.directory, &args)?;
+        if next.ports.is_empty() {
+            next.ports = self.ports.clone();
+        }
+        Ok(next)
     }
 
     /// Waits for the process to exit by itself and returns the tail of its log.
@@ -156,6 +181,16 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Adds the arguments of [`COORDINATOR`] to a command, with reserved ports instead of port 0. The
+/// coordinator saves these ports, and uses them when it is later started with port 0.
+fn reserve_ports(command: &mut Command) -> Arc<[ReservedPort]> {
+    let ports = [ReservedPort::new().unwrap(), ReservedPort::new().unwrap()];
+    let [grpc, web] = ports.each_ref().map(|port| port.address().to_string());
+    command.args(["coordinator", "--data", "data", "--grpc", &grpc, "--web", &web]);
+    command.env("MATRIXAI__RELAY__PORT", "0");
+    Arc::new(ports)
 }
 
 fn tail(directory: &Path) -> String {

@@ -13,6 +13,7 @@ use matrixai_proto::{
         cluster_client::ClusterClient, command::Kind, ledger_client::LedgerClient,
     },
 };
+use matrixai_transport::ReservedPort;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -57,31 +58,48 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     found.unwrap_or_else(|_| panic!("this did not happen in time: {what}"))
 }
 
+/// Returns the settings of a coordinator on reserved ports, with their reservations. Without them,
+/// another test could be assigned one of the ports while this coordinator is stopped.
+pub(crate) fn on_reserved_ports(data: &Path) -> (Config, [ReservedPort; 2]) {
+    let ports = [ReservedPort::new().unwrap(), ReservedPort::new().unwrap()];
+    (listening_on(data, &ports), ports)
+}
+
+fn listening_on(data: &Path, ports: &[ReservedPort; 2]) -> Config {
+    let mut config = Config::local(data).unwrap();
+    [config.listen.grpc, config.listen.web] =
+        ports.each_ref().map(|port| port.address().to_string());
+    config.relay.port = 0;
+    config
+}
+
 /// A coordinator's data directory, and its handle while it runs.
 pub(crate) struct Member {
     pub(crate) folder: TempDir,
     pub(crate) handle: Option<Handle>,
     /// The address of the coordinator's gRPC server, which is the same after every restart.
     pub(crate) grpc: String,
+    ports: [ReservedPort; 2],
 }
 
 impl Member {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut member = Self { folder, handle: None, grpc: String::new() };
-        member.start();
-        member.grpc = member.handle().ready().grpc.clone();
-        member
+        Self::joining(&[])
     }
 
     /// Creates a coordinator that waits to be added to the cluster at these addresses.
     pub(crate) fn joining(addresses: &[String]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mut config = Config::local(folder.path()).unwrap();
+        let (mut config, ports) = on_reserved_ports(folder.path());
         config.join = addresses.to_vec();
         let handle = start(config).unwrap();
         let grpc = handle.ready().grpc.clone();
-        Self { folder, handle: Some(handle), grpc }
+        Self { folder, handle: Some(handle), grpc, ports }
+    }
+
+    /// Returns the settings of a coordinator with another directory at this member's addresses.
+    pub(crate) fn replacement(&self, data: &Path) -> Config {
+        listening_on(data, &self.ports)
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -306,17 +324,13 @@ pub(crate) fn node_key(folder: &Path) -> Signer {
 pub(crate) fn restore_all(cluster: &mut Cluster, file: &Path) {
     // Stop all members before restoring the first, because a live majority would ignore a restored
     // member.
-    let webs: Vec<String> =
-        cluster.members.iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members.iter_mut().for_each(Member::stop);
-    for ((number, member), web) in (1..).zip(&mut cluster.members).zip(webs) {
+    for (number, member) in (1..).zip(&mut cluster.members) {
         let (key, new) = (node_key(member.folder.path()), tempfile::tempdir().unwrap());
         // Imitate a freshly formatted, dedicated file system.
         std::fs::create_dir(new.path().join("lost+found")).unwrap();
         assert_eq!(backup::restore(file, new.path(), &key).unwrap(), number);
-        let mut config = Config::local(new.path()).unwrap();
-        (config.listen.grpc, config.listen.web) = (member.grpc.clone(), web);
-        member.handle = Some(start(config).unwrap());
+        member.handle = Some(start(member.replacement(new.path())).unwrap());
         member.folder = new;
     }
 }

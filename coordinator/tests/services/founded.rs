@@ -1,6 +1,6 @@
 //! A bootstrapped cluster for tests, with client helpers.
 
-use crate::common::{init, now_ms, status, submit_somewhere};
+use crate::common::{init, now_ms, on_reserved_ports, status, submit_somewhere};
 use matrixai_coordinator::{Config, Handle, Ready};
 use matrixai_proto::{
     envelope::{self, COMMANDS, Signer},
@@ -9,6 +9,7 @@ use matrixai_proto::{
         command::Kind,
     },
 };
+use matrixai_transport::ReservedPort;
 use prost::Message as _;
 use std::{path::PathBuf, time::Duration};
 use tempfile::TempDir;
@@ -32,6 +33,7 @@ struct Node {
     handle: Option<Handle>,
     grpc: String,
     web: String,
+    _ports: [ReservedPort; 2],
 }
 
 impl Cluster {
@@ -40,11 +42,11 @@ impl Cluster {
         let mut nodes = Vec::new();
         for _ in 0..count {
             let folder = tempfile::tempdir().unwrap();
-            let mut config = Config::local(folder.path()).unwrap();
+            let (mut config, ports) = on_reserved_ports(folder.path());
             configure(&mut config);
             let handle = started(config.clone()).await;
             let (grpc, web) = (handle.ready().grpc.clone(), handle.ready().web.clone());
-            nodes.push(Node { folder, config, handle: Some(handle), grpc, web });
+            nodes.push(Node { folder, config, handle: Some(handle), grpc, web, _ports: ports });
         }
         Self { nodes, id: [0; 32] }
     }

@@ -207,14 +207,12 @@ fn members_change_under_load_and_nothing_is_lost() {
 }
 
 /// Restores a member from a backup into a new directory, and starts it at its old address.
-fn restore_member(member: &mut Member, file: &Path, web: &str) -> u64 {
+fn restore_member(member: &mut Member, file: &Path) -> u64 {
     let text = std::fs::read_to_string(member.folder.path().join("node.key")).unwrap();
     let key = Signer::from_seed(hex::decode(text.trim()).unwrap().try_into().unwrap()).unwrap();
     let new = tempfile::tempdir().unwrap();
     let node = backup::restore(file, new.path(), &key).unwrap();
-    let mut config = Config::local(new.path()).unwrap();
-    (config.listen.grpc, config.listen.web) = (member.grpc.clone(), web.to_owned());
-    member.handle = Some(start(config).unwrap());
+    member.handle = Some(start(member.replacement(new.path())).unwrap());
     member.folder = new;
     node
 }
@@ -263,11 +261,9 @@ fn an_offline_member_learns_of_new_members_and_backups_record_membership() {
     cluster.done(&alice, vec![transfer(&bob_id, 100)]);
 
     // Nodes 2 and 4 are restored from the backup, although node 4 is not in the genesis.
-    let webs: Vec<String> =
-        cluster.members[1..].iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members[1..].iter_mut().for_each(Member::stop);
-    assert_eq!(restore_member(&mut cluster.members[1], &file, &webs[0]), 2);
-    assert_eq!(restore_member(&mut cluster.members[3], &file, &webs[2]), 4);
+    assert_eq!(restore_member(&mut cluster.members[1], &file), 2);
+    assert_eq!(restore_member(&mut cluster.members[3], &file), 4);
     assert_eq!(cluster.balance(3, &bob_id), "10", "what came after the backup is given up");
     cluster.done(&alice, vec![transfer(&bob_id, 5)]);
 
@@ -299,8 +295,8 @@ fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
         std::fs::write(folder.path().join("format"), "matrixai-coordinator 1\n").unwrap();
         std::fs::copy(old.join("node.key"), folder.path().join("node.key")).unwrap();
         let member = &mut cluster.members[2];
-        let mut config = Config::local(folder.path()).unwrap();
-        (config.listen.grpc, config.join) = (member.grpc.clone(), others.clone());
+        let mut config = member.replacement(folder.path());
+        config.join.clone_from(&others);
         let returned = start(config).unwrap();
         let grpc = member.grpc.clone();
         cluster.runtime.block_on(eventually("it stops", || async {

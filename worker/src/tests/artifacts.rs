@@ -58,8 +58,8 @@ fn wrong_bytes_are_thrown_away_and_fetched_elsewhere() {
         let hash = store.insert(&bytes(1500));
         store.get_faults.lock().unwrap().extend([Fault::WrongBytes, Fault::NotFound]);
         // Nothing listens on one of the addresses.
-        let unused_address =
-            std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let closed = matrixai_transport::ReservedPort::new().unwrap();
+        let unused_address = closed.address().to_string();
         let artifacts =
             artifacts(data.path(), &[unused_address, one.address.clone(), two.address.clone()]);
         assert_eq!(artifacts.get(&hash, 1500).await.unwrap()[..], bytes(1500));

@@ -258,7 +258,9 @@ mod tests {
     use super::*;
     use crate::Client;
     use futures::StreamExt as _;
-    use matrixai_transport::{ConnectionSlots, Incoming, NodeTlsFiles, authority::Authority};
+    use matrixai_transport::{
+        ConnectionSlots, Incoming, NodeTlsFiles, ReservedPort, authority::Authority,
+    };
     use std::time::Instant;
     use std::{fs, os::unix::fs::PermissionsExt as _};
     use tokio::net::TcpListener;
@@ -317,9 +319,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_connection_is_reported_quickly() {
-        // A port that was just released refuses connections.
-        let address =
-            TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+        let closed = ReservedPort::new().unwrap();
+        let address = closed.address().to_string();
         let started = Instant::now();
         let error = Client::builder([&address]).connect().await.unwrap_err();
         assert!(
