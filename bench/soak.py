@@ -13,6 +13,7 @@ The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMA
 
 With --heap-profile, the second coordinator and the second worker run PROGRAM, a build with the Cargo feature `system-allocator`, and their
 clocks never jump. This needs libjemalloc-dev. heap_growth.py then shows what has grown between two of their profiles.
+For comparison, the third worker then runs with the two settings above, and the first one keeps the defaults.
 """
 
 import argparse
@@ -151,8 +152,10 @@ class Soak:
                 with contextlib.suppress(OSError, KeyError):
                     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
                     used = {"memory_kib": int(status["RssAnon"]), "threads": int(status["Threads"]), "files": len(os.listdir(f"/proc/{pid}/fd"))}
+                    pages = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()))
+                    sample = {"second": round(time.monotonic() - self.begun), "process": name, **used, "huge_pages_kib": int(pages["AnonHugePages"])}
                     with (self.cluster.home / "samples.jsonl").open("a") as samples:
-                        print(json.dumps({"second": round(time.monotonic() - self.begun), "process": name, **used}), file=samples)
+                        print(json.dumps(sample), file=samples)
                     for resource, amount in used.items():
                         self.samples[name, resource].append((time.monotonic() - self.begun, amount))
 

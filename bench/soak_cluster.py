@@ -24,6 +24,8 @@ until = partial(waiting.until, deadline_s=COMMAND_TIMEOUT_S, pause_s=1)
 NESTED_CONTAINERS = ["--cap-add=SYS_ADMIN", "--cap-add=NET_ADMIN", *(f"--security-opt={of}=unconfined" for of in ("seccomp", "apparmor", "systempaths"))]
 # jemalloc samples one allocation in every 16 KiB, and writes a profile after every 256 MiB that the process has allocated.
 HEAP_PROFILING = "prof:true,lg_prof_sample:14,lg_prof_interval:28,prof_prefix:/node/heap/profile"
+# With these options of Docker, mimalloc returns freed memory at once and uses no huge pages.
+FRUGAL_ALLOCATOR = ["--env=MIMALLOC_PURGE_DELAY=0", "--env=MIMALLOC_ALLOW_THP=0"]
 
 
 def call(*command: str | Path, stdin: bytes = b"") -> str:
@@ -181,7 +183,8 @@ class Cluster:
             self.create_owner(node)
             line = f"worker --join {self.addresses} --data /node/disk/data --owner /node/owner.key --cpu-limit 0.25 --programs renters"
             profiler = self.heap_profiler(node, profiled) if profiled and node is self.workers[1] else []
-            self.launch(node, line, *NESTED_CONTAINERS, *profiler, *(self.falsified_programs() if node is self.liar else []))
+            allocator = FRUGAL_ALLOCATOR if profiled and node is self.workers[2] else []
+            self.launch(node, line, *NESTED_CONTAINERS, *profiler, *allocator, *(self.falsified_programs() if node is self.liar else []))
         for node in self.workers:
             self.offer(node)
         until("all machines are measured", lambda: len(self.run("offer list", key="first")) == WORKERS)
