@@ -81,8 +81,10 @@ impl Cluster {
             .unwrap();
         assert!(unpacked.success());
         // The ports that the archive's coordinator has saved may be in use by other tests.
-        fs::remove_file(cluster.home.path().join("coordinator-1").join(process::SAVED_PORTS))
-            .unwrap();
+        let saved_ports = cluster.home.path().join("coordinator-1").join(process::SAVED_PORTS);
+        if saved_ports.exists() {
+            fs::remove_file(saved_ports).unwrap();
+        }
         // Artifact expiry is disabled because the archive may be opened years after it was made.
         let file = cluster.configure("[artifacts]\nkeep_days = 0\n");
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
