@@ -13,7 +13,7 @@ The nodes inherit the variables MIMALLOC_*. With MIMALLOC_PURGE_DELAY=0 and MIMA
 
 With --heap-profile, the second coordinator and the second worker run PROGRAM, a build with the Cargo feature `system-allocator`, and their
 clocks never jump. This needs libjemalloc-dev. heap_growth.py then shows what has grown between two of their profiles.
-For comparison, the third worker then runs with the two settings above, and the first one keeps the defaults.
+For comparison, the third worker then runs with MIMALLOC_PURGE_DELAY=0 and MIMALLOC_ALLOW_THP=0, and the first one keeps the defaults.
 """
 
 import argparse
