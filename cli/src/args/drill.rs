@@ -8,6 +8,7 @@ use std::path::PathBuf;
 pub(crate) enum DrillCommand {
     /// Show drilling campaigns, the newest work units and the random beacon.
     Status {
+        /// Number of the newest benchmark work units to list.
         #[arg(long, default_value_t = 20)]
         units: u32,
     },
@@ -32,6 +33,7 @@ pub(crate) enum DrillCommand {
         /// tests machines that claim up to one ninth more memory and have this much free.
         #[arg(long, value_name = "BYTES", conflicts_with = "params")]
         fills: Option<String>,
+        /// Number of benchmark work units to publish.
         #[arg(long, default_value_t = 1)]
         units: u32,
         #[arg(long, default_value_t = 3)]

@@ -77,7 +77,8 @@ pub(crate) struct ServedModelArgs {
     #[arg(long, value_name = "TOKENS", value_parser = value_parser!(u32).range(2..), help_heading = LIMITS)]
     pub(crate) context: Option<u32>,
     /// Memory that the KV cache may grow to, e.g. 512MiB; by default 2 GiB or one full context,
-    /// whichever is more, up to half of the free memory.
+    /// whichever is more, up to half of the memory that the weights leave free. With --context, the
+    /// default always holds one context of that length.
     #[arg(long = "kv-cache", requires = "here", value_name = "SIZE", value_parser = mebibytes, help_heading = LIMITS)]
     pub(crate) kv_cache_mib: Option<u64>,
     /// Maximum number of answers that are generated at the same time on a machine.

@@ -30,7 +30,7 @@ const ALIASES: [(&str, &[&str]); 8] = [
     ("withdraw", &["rm", "delete"]),
 ];
 /// Default help texts for arguments that many subcommands share, by argument name.
-const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
+const DEFAULT_ARG_HELP: [(&str, &str); 12] = [
     ("job", "Job id, a unique prefix of the id, or the job's name"),
     ("jobs", "Job ids, unique prefixes of the ids, or job names"),
     ("file", "Path of the input file"),
@@ -41,7 +41,6 @@ const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
     ("order", "Order id, or a unique prefix of it"),
     ("agreement", "Agreement id, or a unique prefix of it"),
     ("unit", "Id of the benchmark work unit, or a unique prefix of it"),
-    ("units", "Number of benchmark work units to publish or to list"),
     ("redundancy", "Number of machines that compute each benchmark work unit"),
     ("device", "Implementation that computes the digest"),
 ];

@@ -153,8 +153,8 @@ impl Condition {
         Self { kind, statistics: Vec::new(), verdict: ConditionVerdict::NotApplicable }
     }
 
-    /// Evaluates S0 by comparing the hash of the initial weights that the spec determines with the
-    /// one in the chain.
+    /// Evaluates condition S0, which requires that training started from the ordered weights. It
+    /// compares the hash of the initial weights that the spec determines with that of checkpoint 0.
     pub(crate) fn start(ordered: &Hash, committed: &Hash) -> Self {
         let bits: u32 = ordered.iter().zip(committed).map(|(a, b)| (a ^ b).count_ones()).sum();
         Self::from_statistics(

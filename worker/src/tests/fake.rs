@@ -301,8 +301,8 @@ impl Agent for Service {
             return Err(Status::invalid_argument("no hello"));
         };
         let claim = claim.ok_or_else(|| Status::invalid_argument("no claim"))?;
-        let machine_key =
-            claim.key.clone().try_into().map_err(|_| Status::invalid_argument("no key"))?;
+        let malformed = |_| Status::invalid_argument("the claim's key must be 32 bytes long");
+        let machine_key = claim.key.clone().try_into().map_err(malformed)?;
         let mut claim: SessionClaim = open(&claim, SESSION)?;
         claim.holding.retain(|key| !key.starts_with("capacity/"));
         let (outgoing, stream) = mpsc::channel(64);

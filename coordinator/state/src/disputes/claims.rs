@@ -23,7 +23,7 @@ pub(crate) struct Claimed {
     /// The machine that is answerable for the result.
     pub(crate) accused: MachineId,
     pub(super) claim: Claim,
-    /// The time that this machine needs to repeat the work once, in ms.
+    /// The estimated time that the accused machine needs to recompute the result once, in ms.
     pub(super) work_ms: u64,
 }
 

@@ -137,7 +137,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether a machine plays in a game that has started and has no verdict.
+/// Returns whether the machine is a party to this dispute, and the dispute is a bisection game that
+/// has started and has no verdict yet.
 pub(super) fn occupies(row: &DisputeRow, machine: MachineId) -> bool {
     row.is_game
         && row.verdict.is_none()

@@ -125,9 +125,9 @@ pub(crate) fn commit(
     Ok(())
 }
 
-/// Handles a change of a machine's slot: the machine may now be idle, or other work may have
-/// interrupted its solo unit. A machine that cannot finish a unit between two interruptions gets a
-/// smaller one.
+/// Handles the start or end of a lease in a machine's slot. The machine may now be idle, or the lease
+/// may have interrupted its solo unit, the benchmark that it computes alone while idle. A machine that
+/// cannot finish a unit between two interruptions gets a smaller one.
 pub(crate) fn on_slot_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     if !state.has_blocks() {
         return;

@@ -190,7 +190,9 @@ fn serve_offers(
     }
 }
 
-/// Matches each new order against the book. Returns the work that exceeded the budget.
+/// Matches each new order against the book. If the log entry's budget of matching steps runs out, it
+/// returns the orders that remain for a later entry. An order that exhausts a whole budget by itself
+/// is not retried.
 fn serve_orders(
     state: &mut State,
     ctx: &mut Context,

@@ -95,7 +95,8 @@ pub struct ArrayRow {
     pub name: String,
     /// The number of tasks and their requirements, as submitted.
     pub spec: ArraySpec,
-    /// Whether the tasks run a program, which a machine's owner must allow.
+    /// Whether the tasks run a native program, directly or in a container, which a machine's owner
+    /// must allow. It is false for WASI programs and built-in workloads.
     pub runs_program: bool,
     /// The query that a machine must satisfy.
     pub query: Query,
@@ -559,7 +560,8 @@ pub struct TaskRequirements<'a> {
     pub job: JobId,
     /// The account on whose machines the tasks run.
     pub owner: AccountId,
-    /// Whether the tasks run a program, which a machine's owner must allow.
+    /// Whether the tasks run a native program, directly or in a container, which a machine's owner
+    /// must allow. It is false for WASI programs and built-in workloads.
     pub runs_program: bool,
     /// The resources that each task needs.
     pub spec: &'a ArraySpec,

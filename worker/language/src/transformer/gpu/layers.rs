@@ -110,7 +110,8 @@ impl<'a> GpuTensors<'a> {
 }
 
 impl GpuScratch {
-    /// Returns the ends of the blocks of rows, or `None` if they are the usual ones.
+    /// Returns the end row of each block of a blocked sum as a GPU array, which it uploads if it has
+    /// changed. Returns `None` if a block ends after every `BLOCK` rows, which is the kernels' default.
     fn ends(&mut self, on: &GpuStream, ends: &[usize]) -> Option<DeviceMatrix<'_, u32>> {
         let rows = ends.last().copied().unwrap_or(0);
         if ends.iter().zip(1..).all(|(&end, blocks)| end == rows.min(blocks * BLOCK)) {
