@@ -90,8 +90,6 @@ const REVIEW_INTERVAL_MS: u64 = 200;
 const STALL_MS: u64 = 500;
 /// The interval at which this release's rules version is announced until the state records it.
 const ANNOUNCE_INTERVAL_MS: u64 = 2_000;
-/// The maximum number of worker sessions listed in one status message to the other coordinators.
-const STATUS_SESSIONS_MAX: usize = 100_000;
 
 /// The pure decision logic of one coordinator.
 #[derive(Debug)]
@@ -495,9 +493,7 @@ impl Core {
             // it.
             return self.sync_nodes(now, actions);
         }
-        if self.liveness.is_due(now) {
-            self.check_machines(now, actions);
-        }
+        self.check_machines(now, actions);
         self.review_inclusion(now, actions);
         self.sync_nodes(now, actions);
         self.announce(now, actions);

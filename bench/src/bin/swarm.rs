@@ -2,9 +2,10 @@
 //! run the real worker agent.
 //!
 //! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines,
-//! waits until the ledger counts all of them as online, and then measures. Sessions share
-//! connections, because the process cannot open a file descriptor for each. The last line of output
-//! is a JSON object, and the exit status is 0 only if all machines stayed online.
+//! waits until the ledger counts all of them as online and their bandwidths have been recorded, and
+//! then measures. Sessions share connections, because the process cannot open a file descriptor for
+//! each. The last line of output is a JSON object, and the exit status is 0 only if all machines
+//! stayed online.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -24,10 +25,14 @@ use std::{
 const MACHINES_PER_ACCOUNT: usize = 1_000;
 /// The metric in which every coordinator counts the machines that are online and idle.
 const ONLINE: &str = "matrixai_machines{status=\"idle\"}";
-/// The time within which all machines must be online, followed by the time allowed for the load of
-/// joining to subside.
+/// The metric in which a leader counts the envelopes that it has proposed.
+const ENVELOPES: &str = "matrixai_envelopes_per_entry_sum";
+/// The time within which all machines must be online and the load of joining must have subsided.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
-const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// That load has subsided when an interval has at most this many envelopes. Each bandwidth
+/// measurement is one envelope, and an idle cluster's beacon and attestations stay below the limit.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
+const SETTLED_ENVELOPES_MAX: f64 = 50.0;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -47,11 +52,29 @@ fn main() -> ExitCode {
     report::finish(report::on_runtime(run(&args)))
 }
 
+/// Waits until the coordinators have stopped measuring the bandwidths of the new machines.
+async fn settle(testbed: &Testbed, deadline: Instant) -> Result<()> {
+    let mut before = testbed.cluster.metric_sum(ENVELOPES)?;
+    loop {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let total = testbed.cluster.metric_sum(ENVELOPES)?;
+        let envelopes = total - std::mem::replace(&mut before, total);
+        if envelopes <= SETTLED_ENVELOPES_MAX {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(format!(
+                "the cluster is not idle: it logged {envelopes} envelopes in {SETTLE_INTERVAL:?}"
+            ));
+        }
+    }
+}
+
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
     let testbed =
         Testbed::open(&program, 0, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
-    let started = Instant::now();
+    let (started, term) = (Instant::now(), testbed.term().await?);
     let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();
     let all_online =
@@ -65,8 +88,10 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    note(&format!("{workers} machines online after {:.1} s", started.elapsed().as_secs_f64()));
-    tokio::time::sleep(SETTLE_TIME).await;
+    let online_after_s = started.elapsed().as_secs_f64();
+    note(&format!("{workers} machines online after {online_after_s:.1} s"));
+    settle(&testbed, started + JOIN_TIMEOUT).await?;
+    note(&format!("the cluster is idle after {:.1} s", started.elapsed().as_secs_f64()));
     let broken = fleet.broken();
     let own = || cpu_s(std::process::id());
     let (before, own_before, since) = (testbed.cluster.cpu_s()?, own()?, Instant::now());
@@ -79,7 +104,8 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     let all_stayed_online = all_online().await? && fleet.broken() == broken;
     let value = json!({
         "workers": workers, "cpu_cores": rounded(cores), "rss_bytes": rss, "client_cores": rounded(own_cores),
-        "online_after_s": rounded(since.duration_since(started).as_secs_f64()), "broken_joining": broken, "broken": fleet.broken() - broken,
+        "online_after_s": rounded(online_after_s), "broken_joining": broken, "broken": fleet.broken() - broken,
+        "leader_changes": testbed.term().await? - term,
     });
     Ok((value, all_stayed_online))
 }

@@ -2,7 +2,7 @@
 //! coordinator's applied state, and a withdrawal for each assignment that has ended. Both are
 //! keyed, so repeating them is harmless.
 
-use super::{SessionId, ToWorker};
+use super::{SessionId, ToWorker, liveness::Slice};
 use matrixai_state::{State, ids::MachineId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,9 +72,12 @@ impl Dispatch {
         Some(session.machine)
     }
 
-    /// Returns the machines with a measured local session, and their round-trip times.
-    pub(super) fn measured_sessions(&self) -> impl Iterator<Item = (MachineId, u64)> {
-        self.sessions.values().filter_map(|session| Some((session.machine, session.round_trip_us?)))
+    /// Returns the machines of a slice that have a measured local session, and their round-trip
+    /// times, in order of id.
+    pub(super) fn measured_sessions(&self, slice: Slice) -> impl Iterator<Item = (MachineId, u64)> {
+        self.by_machine
+            .range(slice)
+            .filter_map(|(machine, id)| Some((*machine, self.sessions.get(id)?.round_trip_us?)))
     }
 
     pub(super) fn len(&self) -> usize {

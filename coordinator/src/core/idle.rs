@@ -5,6 +5,7 @@
 //! This does not delay jobs. A command is logged immediately, and the beacon round that it needs is
 //! then overdue and follows at once.
 
+use super::liveness::SLICE_MAX;
 use matrixai_state::{Applied, Signer, State};
 
 /// The interval between beacon rounds on an idle cluster, in milliseconds. With three coordinators
@@ -51,6 +52,12 @@ impl IdleTracker {
     /// Whether a beacon round that is due at the full rate should still wait. The last round was
     /// applied `waited_ms` ago.
     pub(super) fn defers(&mut self, state: &State, ledger_ms: u64, waited_ms: u64) -> bool {
+        // Finding out whether a cluster is idle takes a visit to every online machine, which would
+        // delay Raft's heartbeats in a large network.
+        if state.online_machines().nth(SLICE_MAX).is_some() {
+            self.wake();
+            return false;
+        }
         let known = self.needs.filter(|(index, ..)| *index == state.index());
         let needs =
             known.unwrap_or_else(|| (state.index(), state.needs_every_beat(), state.next_due_ms()));

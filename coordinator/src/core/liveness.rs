@@ -3,22 +3,26 @@
 //!
 //! If a coordinator may be dishonest, workers send heartbeats to all of them. Each then reports what it has
 //! heard itself, and the ledger counts the reports.
+//!
+//! The thread that runs this code also sends Raft's heartbeats, so it must never visit all machines at
+//! once. Both the session lists and the liveness checks go through them in slices, in order of id.
 
 use matrixai_proto::v1::{MachineLost, MachineOnline, command::Kind};
 use matrixai_state::{State, ids::MachineId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{
+        Bound::{self, Excluded, Included, Unbounded},
+        RangeBounds as _,
+    },
+};
 
 /// The minimum interval between broadcasts of a coordinator's session list, in milliseconds.
 const BROADCAST_INTERVAL_MS: u64 = 250;
-/// The minimum interval between liveness checks of all machines, in milliseconds.
-const CHECK_INTERVAL_MS: u64 = 200;
-/// Both intervals are at least this many microseconds per machine, which keeps their cost per
-/// second constant.
-const INTERVAL_PER_MACHINE_US: u64 = 50;
-/// A session counts as live until it has been missing from this many consecutive lists.
+/// The maximum number of sessions in one list, and of known machines in one liveness check.
+pub(super) const SLICE_MAX: usize = 5_000;
+/// A session counts as live until it has been missing from this many consecutive passes of lists.
 const LISTS_MISSED: u64 = 4;
-/// The maximum number of changes proposed per review. The rest follow in the next review.
-const CHANGES_MAX: usize = 1_024;
 /// A round-trip time is recorded again when it changes by this factor and by more than a
 /// millisecond. It is subtracted from benchmark timings, so a stale value would distort a machine's
 /// measured speed.
@@ -29,6 +33,9 @@ const ROUND_TRIP_STEP_US: u64 = 1_000;
 const HEARTBEAT_VALID_MS: u64 = 1_500;
 /// The interval at which a coordinator repeats observations on which the ledger has not acted.
 const REPORT_INTERVAL_MS: u64 = 1_000;
+
+/// A range of machine ids.
+pub(super) type Slice = (Bound<MachineId>, Bound<MachineId>);
 
 /// A liveness change that the leader proposes for a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +72,10 @@ pub(super) struct Liveness {
     timeout_ms: u64,
     seen: BTreeMap<MachineId, LastSeen>,
     broadcast_at: Option<u64>,
-    checked_at: Option<u64>,
+    /// The machines after which the next session list and the next check begin, unless they begin a
+    /// new pass.
+    listed_to: Option<MachineId>,
+    checked_to: Option<MachineId>,
     reported_at: Option<u64>,
     /// The machines that send heartbeats. Another coordinator's word does not keep these online.
     direct: BTreeSet<MachineId>,
@@ -93,7 +103,8 @@ impl Liveness {
             timeout_ms,
             seen: BTreeMap::new(),
             broadcast_at: None,
-            checked_at: None,
+            listed_to: None,
+            checked_to: None,
             reported_at: None,
             direct: BTreeSet::new(),
             inherited_ms,
@@ -101,11 +112,20 @@ impl Liveness {
         }
     }
 
-    /// If a session list broadcast is due, returns how long peers should treat the listed sessions
-    /// as live, in milliseconds.
-    pub(super) fn broadcast_due(&mut self, sessions: usize, now: u64) -> Option<u64> {
-        due(&mut self.broadcast_at, scaled_interval(BROADCAST_INTERVAL_MS, sessions), now)
-            .then(|| validity_ms(sessions))
+    /// Returns the next slice of this coordinator's sessions, or nothing if no list is due.
+    /// `sessions` yields the machines and round-trip times in a range, in order of id.
+    pub(super) fn next_list<I: Iterator<Item = (MachineId, u64)>>(
+        &mut self,
+        sessions: impl FnOnce(Slice) -> I,
+        now: u64,
+    ) -> Vec<(MachineId, u64)> {
+        if self.broadcast_at.is_some_and(|at| now.saturating_sub(at) < BROADCAST_INTERVAL_MS) {
+            return Vec::new();
+        }
+        self.broadcast_at = Some(now);
+        let list: Vec<_> = sessions(after(self.listed_to)).take(SLICE_MAX).collect();
+        self.listed_to = list.get(SLICE_MAX - 1).map(|(machine, _)| *machine);
+        list
     }
 
     /// Records that some coordinator has a live session with this machine. The report is valid for
@@ -149,9 +169,11 @@ impl Liveness {
         self.record_session(machine, round_trip_us, HEARTBEAT_VALID_MS, now);
     }
 
-    /// Returns whether a coordinator that shares the decisions may report again.
+    /// Returns whether a coordinator that shares the decisions may report again. Only a new pass can
+    /// repeat an observation, so a pass that has begun does not wait.
     pub(super) fn may_report(&self, now: u64) -> bool {
-        self.reported_at.is_none_or(|at| now.saturating_sub(at) >= REPORT_INTERVAL_MS)
+        self.checked_to.is_some()
+            || self.reported_at.is_none_or(|at| now.saturating_sub(at) >= REPORT_INTERVAL_MS)
     }
 
     pub(super) fn on_reported(&mut self, now: u64) {
@@ -163,9 +185,18 @@ impl Liveness {
         self.seen.len()
     }
 
-    /// Whether a liveness check of all machines is due.
-    pub(super) fn is_due(&mut self, now: u64) -> bool {
-        due(&mut self.checked_at, scaled_interval(CHECK_INTERVAL_MS, self.seen.len()), now)
+    /// Returns the machines that the next check covers. At most [`SLICE_MAX`] of them have been
+    /// reported, and at most as many are online in the state.
+    pub(super) fn next_slice(&self, state: &State) -> Slice {
+        let rest = after(self.checked_to);
+        let reported = self.seen.range(rest).map(|(id, _)| *id).nth(SLICE_MAX - 1);
+        let online = online_in(state, rest).nth(SLICE_MAX - 1);
+        (rest.0, reported.into_iter().chain(online).min().map_or(Unbounded, Included))
+    }
+
+    /// Moves on to the machines that follow this slice, or to a new pass.
+    pub(super) fn on_checked(&mut self, (_, end): Slice) {
+        self.checked_to = if let Included(last) = end { Some(last) } else { None };
     }
 
     /// Records that this coordinator, as leader, proposes an entry at this ledger time.
@@ -188,33 +219,36 @@ impl Liveness {
         self.on_applied(now_ms);
     }
 
-    /// Returns the liveness changes relative to the state. No machine is declared lost until the
-    /// leader has been responsive for a whole timeout after `since`, because it may not have heard
-    /// from every machine yet.
+    /// Returns the liveness changes in a slice, relative to the state. No machine is declared lost
+    /// until the leader has been responsive for a whole timeout after `since`, because it may not
+    /// have heard from every machine yet.
     pub(super) fn changes(
-        &mut self,
+        &self,
         state: &State,
+        slice: Slice,
         ledger_ms: u64,
         since: u64,
         now: u64,
     ) -> Vec<LivenessChange> {
         let fresh = |seen: &LastSeen| now <= seen.until;
-        let online = self.seen.iter().filter(|(_, seen)| fresh(seen)).filter_map(|(id, seen)| {
-            let row = state.machine(*id)?;
-            let moved = row.round_trip_us.abs_diff(seen.round_trip_us) > ROUND_TRIP_STEP_US
-                && (seen.round_trip_us > row.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR)
-                    || row.round_trip_us > seen.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR));
-            (!row.revoked && (!row.online || moved))
-                .then_some(LivenessChange::Online(*id, seen.round_trip_us))
-        });
-        let mut changes: Vec<LivenessChange> = online.take(CHANGES_MAX).collect();
+        let online =
+            self.seen.range(slice).filter(|(_, seen)| fresh(seen)).filter_map(|(id, seen)| {
+                let row = state.machine(*id)?;
+                let moved = row.round_trip_us.abs_diff(seen.round_trip_us) > ROUND_TRIP_STEP_US
+                    && (seen.round_trip_us > row.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR)
+                        || row.round_trip_us
+                            > seen.round_trip_us.saturating_mul(ROUND_TRIP_FACTOR));
+                (!row.revoked && (!row.online || moved))
+                    .then_some(LivenessChange::Online(*id, seen.round_trip_us))
+            });
+        let mut changes: Vec<LivenessChange> = online.collect();
         let settled = now.saturating_sub(since) >= self.timeout_ms;
         if settled {
             // The previous leader would have reported a machine that was silent in its term, but
             // nobody could while there was no leader. After an outage of all coordinators, a
             // machine that has not reconnected therefore counts as lost since the outage began.
             let unheard_ms = ledger_ms.saturating_sub(self.inherited_ms).max(self.timeout_ms);
-            let gone = state.online_machines().filter_map(|id| {
+            let gone = online_in(state, slice).filter_map(|id| {
                 let Some(seen) = self.seen.get(&id) else {
                     return Some(LivenessChange::Lost(id, unheard_ms));
                 };
@@ -225,43 +259,35 @@ impl Liveness {
                     silent_ms.min(unheard_ms.saturating_add(self.timeout_ms)),
                 ))
             });
-            changes.extend(gone.take(CHANGES_MAX));
-        }
-        if changes.len() >= CHANGES_MAX {
-            // More machines have gone online or offline than were handled, so the next review
-            // checks again immediately.
-            self.checked_at = None;
+            changes.extend(gone);
         }
         changes
     }
 
-    /// Forgets machines that have been unreported for more than a timeout, once the ledger records
-    /// them as lost.
-    pub(super) fn forget(&mut self, state: &State, now: u64) {
+    /// Forgets the machines of a slice that have been unreported for more than a timeout, once the
+    /// ledger records them as lost.
+    pub(super) fn forget(&mut self, state: &State, slice: Slice, now: u64) {
         let timeout_ms = self.timeout_ms;
-        self.seen.retain(|id, seen| {
+        let is_gone = |id: &MachineId, seen: &mut LastSeen| {
             let fresh = now.saturating_sub(seen.at) <= timeout_ms || now <= seen.until;
-            fresh || state.machine(*id).is_some_and(|row| row.online)
-        });
+            !fresh && state.machine(*id).is_none_or(|row| !row.online)
+        };
+        self.seen.extract_if(slice, is_gone).for_each(drop);
     }
 }
 
-/// Returns how long a list of this many sessions stays valid, in milliseconds. A coordinator checks
-/// its own sessions at least as often as it broadcasts them.
+/// Returns how long the report of a session stays valid if there are this many, in milliseconds. A
+/// coordinator checks its own sessions at least as often as it broadcasts them.
 pub(super) fn validity_ms(sessions: usize) -> u64 {
-    scaled_interval(BROADCAST_INTERVAL_MS, sessions).saturating_mul(LISTS_MISSED)
+    let lists = (sessions / SLICE_MAX + 1) as u64;
+    lists.saturating_mul(BROADCAST_INTERVAL_MS * LISTS_MISSED)
 }
 
-/// Returns an interval that grows with the number of machines, for work whose cost is proportional
-/// to that number.
-fn scaled_interval(minimum_ms: u64, machines: usize) -> u64 {
-    minimum_ms.max((machines as u64).saturating_mul(INTERVAL_PER_MACHINE_US) / 1_000)
+fn after(machine: Option<MachineId>) -> Slice {
+    (machine.map_or(Unbounded, Excluded), Unbounded)
 }
 
-fn due(last: &mut Option<u64>, interval_ms: u64, now: u64) -> bool {
-    let due = last.is_none_or(|last| now.saturating_sub(last) >= interval_ms);
-    if due {
-        *last = Some(now);
-    }
-    due
+fn online_in(state: &State, slice: Slice) -> impl Iterator<Item = MachineId> {
+    let is_outside = move |id: &MachineId| !slice.contains(id);
+    state.online_machines().skip_while(is_outside).take_while(move |id| !is_outside(id))
 }

@@ -2,7 +2,7 @@
 //! inquiry findings, observations of machines and its rules version. Each is resent until the state records it.
 
 use super::{
-    ANNOUNCE_INTERVAL_MS, Action, Core, DriverAction, STATUS_SESSIONS_MAX, due,
+    ANNOUNCE_INTERVAL_MS, Action, Core, DriverAction, due,
     inclusion::NOBODY,
     inquiries::InquiryStep,
     liveness,
@@ -20,44 +20,43 @@ impl Core {
     /// Builds the status that is periodically broadcast to the other coordinators.
     pub(super) fn own_status(&mut self, now: u64) -> PeerStatus {
         let (beat, share) = self.beacon_rounds.own_share();
-        let sessions_for_ms = self.liveness.broadcast_due(self.dispatch.len(), now);
-        let limit = if sessions_for_ms.is_some() { STATUS_SESSIONS_MAX } else { 0 };
-        let sessions = self.dispatch.measured_sessions().take(limit);
+        let sessions = self.liveness.next_list(|slice| self.dispatch.measured_sessions(slice), now);
         let sessions = sessions
+            .into_iter()
             .map(|(machine, round_trip_us)| HeldSession {
                 machine: machine.0.to_vec(),
                 round_trip_us,
             })
             .collect();
-        let sessions_for_ms = sessions_for_ms.unwrap_or(0);
         PeerStatus {
             clock_ms: self.wall_ms,
             beat,
             share,
             sessions,
-            sessions_for_ms,
+            sessions_for_ms: liveness::validity_ms(self.dispatch.len()),
             rules: rules::NEWEST,
             overdue: self.inclusion.take_due(now),
         }
     }
 
-    /// Refreshes the liveness of local sessions, and reports machines as online or lost. The leader does that
-    /// alone, unless the cluster tolerates a dishonest coordinator.
+    /// Refreshes the liveness of the local sessions in the next slice of machines, and reports those
+    /// machines as online or lost. The leader reports alone, unless the cluster tolerates a dishonest
+    /// coordinator.
     pub(super) fn check_machines(&mut self, now: u64, actions: &mut Vec<Action>) {
         let for_ms = liveness::validity_ms(self.liveness.len().max(self.dispatch.len()));
-        for (machine, round_trip_us) in self.dispatch.measured_sessions() {
+        let slice = self.liveness.next_slice(&self.state);
+        for (machine, round_trip_us) in self.dispatch.measured_sessions(slice) {
             self.liveness.record_session(machine, round_trip_us, for_ms, now);
         }
         let is_shared = self.state.tolerates() > 0;
         let is_voter = || self.state.voters().any(|row| row.id.0 == self.me);
-        let since = if is_shared {
-            (is_voter() && self.liveness.may_report(now)).then_some(0)
-        } else {
-            self.leader_since
-        };
+        let is_waiting = is_shared && !self.liveness.may_report(now);
+        let since =
+            if is_shared { (is_voter() && !is_waiting).then_some(0) } else { self.leader_since };
         if let (Some(since), Some(ledger_ms)) = (since, self.clock.stamp()) {
             let changes = self.liveness.changes(
                 &self.state,
+                slice,
                 ledger_ms,
                 since.max(self.responsive_since),
                 now,
@@ -70,7 +69,10 @@ impl Core {
                 .map(|change| (Subject::Machine(change.machine()), change.into_command()));
             self.submit_all_own(commands.collect(), now, actions);
         }
-        self.liveness.forget(&self.state, now);
+        self.liveness.forget(&self.state, slice, now);
+        if !is_waiting {
+            self.liveness.on_checked(slice);
+        }
     }
 
     pub(super) fn attest(&mut self, now: u64, actions: &mut Vec<Action>) {

@@ -1,6 +1,7 @@
 //! Tests of which machines count as online, and of the silence that is recorded for lost machines.
 
 use super::*;
+use crate::core::liveness::SLICE_MAX;
 
 impl Harness {
     /// Delivers a status in which node 2 reports a session with this machine.
@@ -110,4 +111,98 @@ fn a_stalled_leader_declares_no_machine_lost() {
     harness.report_session(machine);
     harness.advance(REVIEW_INTERVAL_MS);
     assert!(harness.commands().is_empty());
+}
+
+/// A number of machines that fills two slices and a part of a third.
+const CROWD: usize = 2 * SLICE_MAX + 100;
+
+impl Harness {
+    /// Creates a leader that has a measured session with each of [`CROWD`] machines. The sessions are
+    /// numbered from 0.
+    fn with_crowd() -> Self {
+        let mut harness = Self::leader();
+        let keys: Vec<_> =
+            (0..CROWD).map(|number| matrixai_protocol::sha256(&[&number.to_le_bytes()])).collect();
+        for (owner, keys) in (100..).zip(keys.chunks(250)) {
+            let inventory = v1::Inventory { cores: 1, ram_bytes: 1 << 33, ..Default::default() };
+            let enrol = |key: &[u8; 32]| {
+                Kind::EnrolMachine(v1::EnrolMachine {
+                    machine_key: key.to_vec(),
+                    possession: vec![1; 64],
+                    inventory: Some(inventory.clone()),
+                })
+            };
+            let commands = create().into_iter().chain(keys.iter().map(enrol)).collect();
+            harness.submit(0, &signer(owner), commands);
+        }
+        harness.commit();
+        for (session, key) in (0..).zip(&keys) {
+            let machine = MachineId::of_key(harness.state.cluster_id(), key);
+            harness.on(Event::SessionOpened { session, machine, holding: Vec::new() });
+            harness.on(Event::SessionMeasured { session, round_trip_us: 400 });
+        }
+        harness
+    }
+
+    /// Commits the proposals of each review for `ms`, and returns their numbers of commands, omitting
+    /// the reviews that proposed nothing.
+    fn changes_per_review(&mut self, ms: u64) -> Vec<usize> {
+        let review = |_| {
+            self.advance(REVIEW_INTERVAL_MS);
+            let changes = self.commands().len();
+            self.commit();
+            changes
+        };
+        (0..ms / REVIEW_INTERVAL_MS).map(review).filter(|changes| *changes > 0).collect()
+    }
+}
+
+#[test]
+fn a_review_checks_only_a_slice_of_a_large_network() {
+    let mut harness = Harness::with_crowd();
+    assert_eq!(harness.changes_per_review(3 * TIMEOUT_MS), [SLICE_MAX, SLICE_MAX, 100]);
+    assert_eq!(harness.state.online_machines().count(), CROWD);
+
+    // A restarted leader knows the machines only from the state.
+    let mut restarted = Harness::started(1, harness.state.clone());
+    restarted.now = harness.now;
+    restarted.status(2, PeerStatus::default());
+    restarted.on(Event::Role { role: Role::Leader, leader: 1 });
+
+    for session in 0..CROWD as u64 {
+        harness.on(Event::SessionClosed { session });
+    }
+    for mut leader in [harness, restarted] {
+        let losses = leader.changes_per_review(3 * TIMEOUT_MS);
+        assert!(losses.iter().all(|losses| *losses <= SLICE_MAX), "{losses:?}");
+        assert_eq!(leader.state.online_machines().count(), 0);
+        assert_eq!(leader.core.liveness.len(), 0, "the lost machines are forgotten");
+    }
+}
+
+#[test]
+fn a_large_network_keeps_the_full_beacon_rate() {
+    let mut harness = Harness::with_crowd();
+    harness.changes_per_review(TIMEOUT_MS);
+    assert_eq!(rounds_within(&mut harness, 40), 40);
+}
+
+#[test]
+fn the_session_lists_of_a_large_network_are_short_and_keep_every_machine_online() {
+    let mut follower = Harness::with_crowd();
+    follower.on(Event::Role { role: Role::Follower, leader: 2 });
+    let mut leader = Harness::started(2, follower.state.clone());
+    leader.on(Event::Role { role: Role::Leader, leader: 2 });
+    let mut changes = 0;
+    for _ in 0..3 * TIMEOUT_MS / REVIEW_INTERVAL_MS {
+        for action in follower.advance(REVIEW_INTERVAL_MS) {
+            if let Action::Driver(DriverAction::Broadcast(status)) = action {
+                assert!(status.sessions.len() <= SLICE_MAX);
+                // The beacon's shares are left out, so that the leader proposes nothing else.
+                leader.status(1, PeerStatus { share: Vec::new(), ..status });
+            }
+        }
+        changes += leader.changes_per_review(REVIEW_INTERVAL_MS).iter().sum::<usize>();
+    }
+    assert_eq!((changes, leader.state.online_machines().count()), (CROWD, CROWD));
 }
