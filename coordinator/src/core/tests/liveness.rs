@@ -117,12 +117,13 @@ fn a_stalled_leader_declares_no_machine_lost() {
 const CROWD: usize = 2 * SLICE_MAX + 100;
 
 impl Harness {
-    /// Creates a leader that has a measured session with each of [`CROWD`] machines. The sessions are
+    /// Creates a leader that has a measured session with each of so many machines. The sessions are
     /// numbered from 0.
-    fn with_crowd() -> Self {
+    fn with_crowd(machines: usize) -> Self {
         let mut harness = Self::leader();
-        let keys: Vec<_> =
-            (0..CROWD).map(|number| matrixai_protocol::sha256(&[&number.to_le_bytes()])).collect();
+        let keys: Vec<_> = (0..machines)
+            .map(|number| matrixai_protocol::sha256(&[&number.to_le_bytes()]))
+            .collect();
         for (owner, keys) in (100..).zip(keys.chunks(250)) {
             let inventory = v1::Inventory { cores: 1, ram_bytes: 1 << 33, ..Default::default() };
             let enrol = |key: &[u8; 32]| {
@@ -159,7 +160,7 @@ impl Harness {
 
 #[test]
 fn a_review_checks_only_a_slice_of_a_large_network() {
-    let mut harness = Harness::with_crowd();
+    let mut harness = Harness::with_crowd(CROWD);
     assert_eq!(harness.changes_per_review(3 * TIMEOUT_MS), [SLICE_MAX, SLICE_MAX, 100]);
     assert_eq!(harness.state.online_machines().count(), CROWD);
 
@@ -182,14 +183,15 @@ fn a_review_checks_only_a_slice_of_a_large_network() {
 
 #[test]
 fn a_large_network_keeps_the_full_beacon_rate() {
-    let mut harness = Harness::with_crowd();
-    harness.changes_per_review(TIMEOUT_MS);
-    assert_eq!(rounds_within(&mut harness, 40), 40);
+    let mut harness = Harness::with_crowd(SLICE_MAX + 1);
+    harness.changes_per_review(2 * REVIEW_INTERVAL_MS);
+    // A smaller idle cluster would slow down after 20 rounds.
+    assert_eq!(rounds_within(&mut harness, 24), 24);
 }
 
 #[test]
 fn the_session_lists_of_a_large_network_are_short_and_keep_every_machine_online() {
-    let mut follower = Harness::with_crowd();
+    let mut follower = Harness::with_crowd(CROWD);
     follower.on(Event::Role { role: Role::Follower, leader: 2 });
     let mut leader = Harness::started(2, follower.state.clone());
     leader.on(Event::Role { role: Role::Leader, leader: 2 });
