@@ -4,7 +4,15 @@
 //! cost is therefore far below the spending limit, which is only reserved.
 
 use matrixai_protocol::{money::estimated_cost, spec::TrainingSpec, split::largest_remainder};
+use matrixai_training::segment::TRACE_STRIDE;
 
+/// The cost of updating one parameter in a step, in operations of the `fgemm` benchmark. It comes
+/// from a profile of `bench/plan.py --table`.
+const UPDATE_OPS: u128 = 40;
+/// The cost of reordering and hashing one parameter and its momentum for a leaf of the trace, in the
+/// same unit. The same profile gives 1,600 on a CPU without SHA instructions. Machines do not report
+/// those instructions, so this value lies between that and an estimate of 600 with them.
+const TRACE_LEAF_OPS: u128 = 1_000;
 /// Billed time of a segment besides its arithmetic: fetching the weights, storing the delta and
 /// reporting it.
 const SEGMENT_OVERHEAD_MS: u128 = 100;
@@ -40,10 +48,7 @@ impl Estimate {
         for (machine, share) in
             machines.iter().zip(largest_remainder(spec.virtual_workers, &speeds))
         {
-            // An MLP trains at about the speed that was measured with the `fgemm` matrix product
-            // benchmark.
-            let segment_ms = u128::from(spec.task_ops()) * 1_000
-                / u128::from(machine.ops_per_s.max(1))
+            let segment_ms = segment_ops(spec) * 1_000 / u128::from(machine.ops_per_s.max(1))
                 + SEGMENT_OVERHEAD_MS;
             let (training_ms, replaying_ms) =
                 (segment_ms * u128::from(share), segment_ms * replays / machines.len() as u128);
@@ -63,6 +68,16 @@ impl Estimate {
     }
 }
 
+/// Returns the cost of a segment, in operations of the `fgemm` benchmark. The matrix products run at
+/// about the speed of that benchmark. Updates and the trace do not depend on the batch size, so
+/// they take most of the time if batches are small.
+fn segment_ops(spec: &TrainingSpec) -> u128 {
+    let steps = u128::from(spec.steps_per_round);
+    let leaves = 1 + steps.div_ceil(TRACE_STRIDE.into());
+    let per_parameter = steps * UPDATE_OPS + leaves * TRACE_LEAF_OPS;
+    u128::from(spec.task_ops()) + u128::from(spec.parameters()) * per_parameter
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -70,32 +85,43 @@ mod tests {
     use crate::training::table::TableJob;
     use matrixai_protocol::spec::{Model, PerceptronSpec};
 
-    #[test]
-    fn segments_replays_and_the_fee_are_paid_for() {
+    const MACHINES: [Rate; 3] =
+        [Rate { ops_per_s: 1_000_000_000, price_per_hour: 3_600_000_000 }; 3];
+
+    /// Returns ten rounds of three segments with 1,000 steps each, for 1,010 parameters.
+    fn spec(batch: u32) -> TrainingSpec {
         let digits = TableJob::digits_example().unwrap();
         let base = crate::convert::spec(&digits.spec).unwrap();
-        // A segment is 6 × 100 × 10 × 100 × 1,000 operations: 600 ms on these machines, and 700 ms
-        // with its overhead.
-        let spec = TrainingSpec {
+        TrainingSpec {
             model: Model::Perceptron(PerceptronSpec {
                 features: 100,
                 classes: 10,
                 hidden: Vec::new(),
                 ..base.perceptron().clone()
             }),
-            batch: 100,
+            batch,
             steps_per_round: 1_000,
             virtual_workers: 3,
             rounds: 10,
             spot_checks: 1,
             ..base
-        };
-        let machines = [Rate { ops_per_s: 1_000_000_000, price_per_hour: 3_600_000_000 }; 3];
-        // 30 segments and 3 replays at 0.001 MAI a second are 0.0231 MAI, and 0.02541 MAI with a
-        // fee of a tenth.
+        }
+    }
+
+    #[test]
+    fn segments_replays_and_the_fee_are_paid_for() {
+        // A segment has 600 ms of products, 105 ms of updates and hashes, and 100 ms of overhead.
+        // 30 segments and 3 replays at 0.001 MAI a second are 0.0266 MAI, and 0.0292 MAI with a fee
+        // of a tenth.
         assert_eq!(
-            Estimate::of(&spec, &machines, 1_000),
-            Estimate { seconds: 12, cost: 26_000_000 }
+            Estimate::of(&spec(100), &MACHINES, 1_000),
+            Estimate { seconds: 13, cost: 30_000_000 }
         );
+    }
+
+    #[test]
+    fn a_small_batch_does_not_make_updates_and_hashes_cheaper() {
+        // The products take only 6 ms, so 33 segments of 211 ms cost 0.00696 MAI.
+        assert_eq!(Estimate::of(&spec(1), &MACHINES, 0), Estimate { seconds: 7, cost: 7_000_000 });
     }
 }
