@@ -160,7 +160,9 @@ fn language_progress(job: &v1::Job, summary: &ProgressSummary) -> String {
 }
 
 fn headline(job: &v1::Job, position: &str) -> String {
-    let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
+    // The line continues after the reason, which may be a complete sentence.
+    let reason = job.reason.trim_end_matches('.');
+    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     format!("{} {}{reason}; {position}", short_id(&job.id), job.state)
 }
 

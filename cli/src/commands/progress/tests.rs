@@ -68,6 +68,16 @@ fn a_terminal_shows_the_figures_and_each_machine() {
 }
 
 #[test]
+fn a_reason_loses_its_full_stop_inside_a_line() {
+    let mut job = job(2);
+    (job.state, job.reason) = ("cancelled".to_owned(), "Its owner cancelled it.".to_owned());
+    assert_eq!(
+        panel(&job, None).0,
+        "ababababab cancelled: Its owner cancelled it; step 16/40, 16 verified"
+    );
+}
+
+#[test]
 fn a_job_without_live_figures_shows_its_last_checkpoint() {
     let mut job = job(2);
     assert_eq!(

@@ -136,10 +136,10 @@ impl State {
             self.features(row.id).map_or(Programs::None, |(features, _)| features.containers);
         let accepted = match row.programs {
             Programs::None if containers == Programs::Renters => {
-                "containers of its owner and of whoever rents it, and no other programs,"
+                "containers of its owner and of whoever rents it, but no native programs,"
             }
             Programs::None if containers == Programs::Owner => {
-                "its owner's containers, and no other programs,"
+                "its owner's containers, but no native programs,"
             }
             Programs::None => {
                 return "It runs no programs: `worker --programs owner` allows its owner's \
@@ -151,7 +151,10 @@ impl State {
                 "the programs of its owner and of any account that rents or borrows it,"
             }
         };
-        format!("It runs {accepted} on {} cores.", capacity.room.cores)
+        match capacity.room.cores {
+            1 => format!("It runs {accepted} on 1 core."),
+            cores => format!("It runs {accepted} on {cores} cores."),
+        }
     }
 }
 
