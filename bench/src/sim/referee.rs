@@ -55,11 +55,8 @@ fn hear(
     if !row.required.is_empty() {
         return (FindingKind::Decided, [row.required.iter().any(|of| is_missing(of)), false]);
     }
-    let presenting = |evidence: Evidence| {
-        let hash = Some(evidence.hash());
-        [0, 1].map(|side| row.rounds.iter().any(|round| round.moves[side] == hash))
-    };
-    let (unstored, conceding) = (presenting(Evidence::Unstored), presenting(Evidence::Conceding));
+    let [unstored, conceding] =
+        [Evidence::Unstored, Evidence::Conceding].map(|evidence| presenting(row, evidence));
     if unstored.contains(&true) {
         return (FindingKind::Missing, unstored);
     }
@@ -75,6 +72,12 @@ fn hear(
             .map(|is_true| [!is_true, is_true]),
     };
     against.map_or((FindingKind::Undecided, [false; 2]), |against| (FindingKind::Decided, against))
+}
+
+/// Returns whether the defender and the challenger have presented this evidence in any round.
+pub(crate) fn presenting(row: &DisputeRow, evidence: Evidence) -> [bool; 2] {
+    let hash = Some(evidence.hash());
+    [0, 1].map(|side| row.rounds.iter().any(|round| round.moves[side] == hash))
 }
 
 /// Returns whether the report of a WASI task is false, and whether its challenge is.

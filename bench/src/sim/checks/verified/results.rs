@@ -3,11 +3,13 @@
 
 use super::job::WatchedJob;
 use crate::sim::{
+    behaviour::Evidence,
     checks::{
         CheckResult, FirstApplication, ensure,
         pools::{INDEPENDENT, PoolChecker},
     },
     coverage::{Case, Coverage},
+    referee::presenting,
     verified::{Cheat, JobKind},
 };
 use matrixai_state::{
@@ -178,7 +180,12 @@ fn check_rejection(
     if cheat.is_none() && first.before.machine(machine).is_some_and(|row| row.proven_wrong()) {
         return Ok(());
     }
-    ensure(HONEST, cheat.is_some() || !job.has_honest_majority, || {
+    // A machine that presents false evidence is not honest, even if its results are true.
+    let has_conceded = first.before.disputes_in(job.id).any(|row| {
+        let mut parties = row.parties.iter().zip(presenting(row, Evidence::Conceding));
+        parties.any(|(party, concedes)| concedes && party.machine() == Some(machine))
+    });
+    ensure(HONEST, cheat.is_some() || has_conceded || !job.has_honest_majority, || {
         let events: Vec<_> = first.seen.applied.events.iter().map(|of| &of.text).collect();
         format!("{job} rejects the honest machine {machine}: {events:?}")
     })?;
