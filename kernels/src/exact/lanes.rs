@@ -51,6 +51,10 @@ pub struct InstructionSet(Detected);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detected {
+    /// VNNI changes only the integer products. A CPU that has it lists both variants, so that its
+    /// tests cover both.
+    #[cfg(target_arch = "x86_64")]
+    Avx512Vnni,
     #[cfg(target_arch = "x86_64")]
     Avx512,
     #[cfg(target_arch = "x86_64")]
@@ -66,9 +70,13 @@ impl InstructionSet {
     pub fn available() -> impl Iterator<Item = Self> {
         #[cfg(target_arch = "x86_64")]
         let avx2 = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma");
+        #[cfg(target_arch = "x86_64")]
+        let avx512 = avx2 && is_x86_feature_detected!("avx512f");
         let all = [
             #[cfg(target_arch = "x86_64")]
-            (Detected::Avx512, avx2 && is_x86_feature_detected!("avx512f")),
+            (Detected::Avx512Vnni, avx512 && is_x86_feature_detected!("avx512vnni")),
+            #[cfg(target_arch = "x86_64")]
+            (Detected::Avx512, avx512),
             #[cfg(target_arch = "x86_64")]
             (Detected::Avx2, avx2),
             #[cfg(target_arch = "aarch64")]
@@ -189,7 +197,7 @@ macro_rules! vectorised {
                 match self.detected() {
                     #[cfg(target_arch = "x86_64")]
                     // SAFETY: AVX-512 support was detected.
-                    Detected::Avx512 => unsafe { avx512($($arg),*) },
+                    Detected::Avx512Vnni | Detected::Avx512 => unsafe { avx512($($arg),*) },
                     #[cfg(target_arch = "x86_64")]
                     // SAFETY: AVX2 support was detected.
                     Detected::Avx2 => unsafe { avx2($($arg),*) },

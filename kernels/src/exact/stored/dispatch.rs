@@ -102,11 +102,12 @@ impl InstructionSet {
     fn stored_kernels(self) -> Option<&'static Kernels> {
         match self.detected() {
             #[cfg(target_arch = "x86_64")]
-            Detected::Avx512
-                if is_x86_feature_detected!("avx512bw")
-                    && is_x86_feature_detected!("avx512vnni") =>
-            {
-                Some(kernels_for!(words::x86::Avx512Words, "avx512f,avx512bw,avx512vnni"))
+            Detected::Avx512Vnni if is_x86_feature_detected!("avx512bw") => {
+                Some(kernels_for!(words::x86::Avx512Words<true>, "avx512f,avx512bw,avx512vnni"))
+            }
+            #[cfg(target_arch = "x86_64")]
+            Detected::Avx512 if is_x86_feature_detected!("avx512bw") => {
+                Some(kernels_for!(words::x86::Avx512Words<false>, "avx512f,avx512bw"))
             }
             #[cfg(target_arch = "x86_64")]
             Detected::Avx512 | Detected::Avx2 if is_x86_feature_detected!("f16c") => {

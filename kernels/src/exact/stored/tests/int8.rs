@@ -59,7 +59,7 @@ fn every_instruction_set_multiplies_as_the_definition_does() {
                 false => defined(x, w.transposed()),
             };
             let expected = [bits(&forward), bits(&defined(g, w))];
-            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1]) {
+            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1, 2]) {
                 let pool = &mut ThreadPool::new(instructions, threads);
                 let found = [(x, Factor::StoredTransposed(matrix)), (g, Factor::Stored(matrix))]
                     .map(|(x, factor)| bits(&multiply(pool, x, &[factor])));

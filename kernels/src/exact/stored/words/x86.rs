@@ -1,4 +1,4 @@
-//! The registers of AVX2, with 8 rows, and of AVX-512 with VNNI, with 16 rows.
+//! The registers of AVX2, with 8 rows, and of AVX-512, with 16 rows.
 
 use super::{SignTerms, Words};
 use crate::exact::stored::activations::ActivationGroup;
@@ -23,8 +23,10 @@ const UPPER_BITS: u32 = 0x8040_2010;
 #[derive(Clone, Copy)]
 pub(crate) struct Avx2Words(__m256i);
 
+/// A register of AVX-512. Its products use VNNI if the parameter is true, and otherwise the same
+/// instructions as those of AVX2, at twice the width.
 #[derive(Clone, Copy)]
-pub(crate) struct Avx512Words(__m512i);
+pub(crate) struct Avx512Words<const VNNI: bool>(__m512i);
 
 /// Loads 16 bytes from a row.
 ///
@@ -50,6 +52,14 @@ fn pinned(mut register: __m256i) -> __m256i {
     // SAFETY: the assembly block is empty. Without `nomem`, the compiler would load a tile's
     // weights again after every such block.
     unsafe { asm!("/* {0} */", inout(ymm_reg) register, options(nomem, nostack, preserves_flags)) };
+    register
+}
+
+#[inline]
+#[target_feature(enable = "avx512f")]
+fn pinned_wide(mut register: __m512i) -> __m512i {
+    // SAFETY: the assembly block is empty.
+    unsafe { asm!("/* {0} */", inout(zmm_reg) register, options(nomem, nostack, preserves_flags)) };
     register
 }
 
@@ -193,7 +203,7 @@ impl Words for Avx2Words {
     }
 }
 
-impl Avx512Words {
+impl<const VNNI: bool> Avx512Words<VNNI> {
     in_registers! {
         fn floats(self) -> __m512 { _mm512_castsi512_ps(self.0) }
         fn of_floats(floats: __m512) -> Self { Self(_mm512_castps_si512(floats)) }
@@ -201,8 +211,9 @@ impl Avx512Words {
 }
 
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
-impl Words for Avx512Words {
+impl<const VNNI: bool> Words for Avx512Words<VNNI> {
     const ROWS: usize = 16;
+    const HAS_SIGN_TERMS: bool = !VNNI;
 
     #[inline(always)]
     unsafe fn load_transposed(first: *const u8, stride: usize) -> [Self; 4] {
@@ -281,37 +292,70 @@ impl Words for Avx512Words {
         fn mul_add(self, factor: Self, term: Self) -> Self {
             Self::of_floats(_mm512_fmadd_ps(self.floats(), factor.floats(), term.floats()))
         }
+        fn pinned(self) -> Self { if VNNI { self } else { Self(pinned_wide(self.0)) } }
         fn add_integers(self, other: Self) -> Self { Self(_mm512_add_epi32(self.0, other.0)) }
         fn max_integers(self, other: Self) -> Self { Self(_mm512_max_epu32(self.0, other.0)) }
         fn add_products(self, codes: Self, x: Self) -> Self {
-            Self(_mm512_dpbusd_epi32(self.0, codes.0, x.0))
+            Self(match VNNI {
+                true => _mm512_dpbusd_epi32(self.0, codes.0, x.0),
+                false => _mm512_add_epi16(self.0, _mm512_maddubs_epi16(codes.0, x.0)),
+            })
+        }
+        fn finish_partial_sum(self) -> Self {
+            if VNNI { self } else { Self(_mm512_madd_epi16(self.0, _mm512_set1_epi16(1))) }
+        }
+        fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self {
+            let (mut codes, mut total) = (*codes, Self::splat(0));
+            if VNNI {
+                total = Self::signed_start(&Self::prepare_signed(&mut codes), x);
+            }
+            for j in 0..8 {
+                let (code, x) = (codes[j], Self::splat_codes(x.codes.as_chunks().0[j]));
+                total = if VNNI {
+                    total.add_products(code, x)
+                } else {
+                    // The weight's sign moves to the activation, as it does with AVX2.
+                    let is_negative = _mm512_movepi8_mask(code.0);
+                    let x = _mm512_mask_sub_epi8(x.0, is_negative, _mm512_setzero_si512(), x.0);
+                    let products = Self(_mm512_maddubs_epi16(_mm512_abs_epi8(code.0), x));
+                    total.add_integers(products.finish_partial_sum())
+                };
+            }
+            total
         }
         fn prepare_signed(codes: &mut [Self; 8]) -> SignTerms<Self> {
-            // The multiplication takes one unsigned factor, so 128 is added to every code.
-            for code in codes {
-                *code = Self(_mm512_xor_si512(code.0, _mm512_set1_epi8(-128)));
+            let (mut terms, mut sum) = (SignTerms::none(), Self::splat(0));
+            if VNNI {
+                // The multiplication takes one unsigned factor, so 128 is added to every code.
+                for code in codes {
+                    *code = Self(_mm512_xor_si512(code.0, _mm512_set1_epi8(-128)));
+                }
+                return terms;
             }
-            SignTerms::none()
+            // The activations of negative weights are inverted, as they are with AVX2.
+            for j in 0..8 {
+                terms.masks[j] = Self(_mm512_movm_epi8(_mm512_movepi8_mask(codes[j].0)));
+                codes[j] = Self(_mm512_abs_epi8(codes[j].0));
+                sum = sum.add_products(codes[j], terms.masks[j]);
+            }
+            SignTerms { correction: Self(_mm512_madd_epi16(sum.0, _mm512_set1_epi16(-1))), ..terms }
+        }
+        fn add_signed_products(self, codes: Self, mask: Self, x: Self) -> Self {
+            if VNNI {
+                return self.add_products(codes, x);
+            }
+            let products = Self(_mm512_maddubs_epi16(codes.0, _mm512_xor_si512(x.0, mask.0)));
+            self.add_integers(products.finish_partial_sum())
         }
     }
 
     #[inline(always)]
-    fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self {
-        let mut codes = *codes;
-        let mut total = Self::signed_start(&Self::prepare_signed(&mut codes), x);
-        for j in 0..8 {
-            total = total.add_products(codes[j], Self::splat_codes(x.codes.as_chunks().0[j]));
-        }
-        total
+    fn partial_sum_terms(bits: usize) -> usize {
+        if VNNI { 8 } else { Avx2Words::partial_sum_terms(bits) }
     }
 
     #[inline(always)]
-    fn signed_start(_terms: &SignTerms<Self>, x: &ActivationGroup) -> Self {
-        Self::splat(x.sign_correction.cast_unsigned())
-    }
-
-    #[inline(always)]
-    fn add_signed_products(self, codes: Self, _mask: Self, x: Self) -> Self {
-        self.add_products(codes, x)
+    fn signed_start(terms: &SignTerms<Self>, x: &ActivationGroup) -> Self {
+        if VNNI { Self::splat(x.sign_correction.cast_unsigned()) } else { terms.correction }
     }
 }
