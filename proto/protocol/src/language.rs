@@ -214,7 +214,7 @@ impl LanguageSpec {
     /// over half of all token pairs, counted three times.
     ///
     /// Recomputation repeats the forward pass of each layer up to its last projection. An operation
-    /// on 8-bit integers counts half, because it takes at most half as long on every supported CPU.
+    /// on 8-bit integers counts half, which is about its relative time on a CPU with VNNI.
     #[must_use]
     pub fn token_ops(&self) -> u64 {
         let sampled = self.options.objective.groups().map_or(0, |settings| settings.max_tokens);

@@ -24,7 +24,7 @@ use crate::{
 };
 use crate::{encryption::ModelEncryption, market::VerifierQuery};
 use matrixai_proto::{envelope::Signer, v1};
-use matrixai_protocol::spec::TrainingSpec;
+use matrixai_protocol::{language::Precision, spec::TrainingSpec};
 use std::sync::LazyLock;
 
 /// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
@@ -38,6 +38,8 @@ const STEP_RULES_VERSION: u32 = 5;
 /// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first
 /// machine with the same CPU model is offered.
 static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
+/// The speed of products in int8 relative to those in f32 on the local CPU.
+static LOCAL_INT8_SPEED_UP: LazyLock<Option<f64>> = LazyLock::new(work::measure_int8_speed_up);
 
 /// The market as one buyer sees it.
 struct Market<'a> {
@@ -356,6 +358,7 @@ impl Market<'_> {
         requirements.extend(demand.durations_s.iter().copied().map(Requirement::Duration));
         requirements.extend(self.avoids_older_workers.then_some(Requirement::Disputes));
         let offered = self.search(&requirements).await?;
+        let candidate = |offered: &OfferedMachine| candidate(offered, spec);
         let offers = offered.iter().filter_map(candidate).collect();
         let mut verifiers = Vec::new();
         if !spec.sync.is_step() {
@@ -462,7 +465,16 @@ impl Supply {
     }
 }
 
-fn candidate(offered: &OfferedMachine) -> Option<Candidate> {
+/// Returns the ratio of this training's speed to `fgemm` speed on the local CPU.
+fn local_gain(spec: &TrainingSpec) -> Option<f64> {
+    let correction = spec
+        .language()
+        .filter(|language| language.options.precision == Precision::Int8)
+        .and_then(|language| Some(work::int8_correction(language, (*LOCAL_INT8_SPEED_UP)?)));
+    Some((*LOCAL_GAIN)? / correction.unwrap_or(1.0))
+}
+
+fn candidate(offered: &OfferedMachine, spec: &TrainingSpec) -> Option<Candidate> {
     let machine = &offered.machine;
     let speed = split_speed(machine)?;
     let has_local_cpu = machine
@@ -479,7 +491,9 @@ fn candidate(offered: &OfferedMachine) -> Option<Candidate> {
         speed: speed.ops_per_s,
         gain: match is_gpu {
             true => work::GPU_GAIN,
-            false => has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
+            false => {
+                has_local_cpu.then(|| local_gain(spec)).flatten().unwrap_or(work::DEFAULT_GAIN)
+            }
         },
         is_gpu,
         is_nearby: (1..=NEARBY_ROUND_TRIP_US).contains(&machine.round_trip_us),
