@@ -4,8 +4,9 @@
     python3 bench/peers/lora.py speed MATRIXAI OLDER_MATRIXAI GGUF
     python3 bench/peers/lora.py loss MATRIXAI TEXTS [MODEL...]
 
-`speed` trains SmolLM2-135M and GGUF, which is the 1.1b file of random_gguf.py. PyTorch trains a model of the same shape in f32 and in
-bf16, and runs the long sequences in whichever was faster on the short ones. Every rate covers all steps, including the first.
+`speed` trains SmolLM2-135M and GGUF, which is the 1.1b file of random_gguf.py. PyTorch trains a model of the same shape in f32 and, if
+the CPU has it, in bf16. It runs the long sequences in whichever was faster on the short ones. Every rate covers all steps, including
+the first.
 
 `loss` trains for 200 steps on one line of the file TEXTS each, with three seeds. peft then loads each adapter onto the original weights
 and computes the loss of the file's last 48 lines, which are not trained on. The exit status is 1 if int8 is more than 1 % worse.
@@ -30,6 +31,9 @@ torch, transformers, peft = map(importlib.import_module, ["torch", "transformers
 
 SMALL, MEDIUM = "HuggingFaceTB/SmolLM2-135M-Instruct", "HuggingFaceTB/SmolLM2-360M-Instruct"
 STEPS, SEEDS, VALIDATION_LINES, LOSS_RATIO_MAX = 200, (1, 2, 3), 48, 1.01
+# PyTorch emulates bf16 on other CPUs, which is many times slower than f32.
+HAS_BF16 = any(flag in pathlib.Path("/proc/cpuinfo").read_text() for flag in ("_bf16", " bf16"))
+DTYPES = ("float32", "bfloat16") if HAS_BF16 else ("float32",)
 
 
 def train(program: str, out: pathlib.Path, **options: object) -> Any:
@@ -64,7 +68,7 @@ def speed(work: pathlib.Path, program: str, older: str, gguf_file: str) -> bool:
     print("| model | steps | int8 | f32, older | PyTorch | over older | over PyTorch |\n" + "|---" * 7 + "|")
     small, large = transformers.AutoConfig.from_pretrained(SMALL), transformers.LlamaConfig(**SHAPES["1.1b"])
     for title, model, config, short_steps, long_steps in [("135M", SMALL, small, 6, 2), ("1.1B", gguf_file, large, 2, 1)]:
-        dtypes = ["float32", "bfloat16"]
+        dtypes = list(DTYPES)
         for batch, sequence, steps in [(2, 256, short_steps), (1, 2048, long_steps)]:
             ids = torch.randint(config.vocab_size, (batch * sequence + 1,))
             (work / "ids").write_text("".join(f"{one}\n" for one in ids.tolist()))

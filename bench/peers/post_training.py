@@ -27,16 +27,13 @@ import tempfile
 import time
 from typing import Any
 
-from lora import SMALL, peft, torch, train, transformers
+from lora import DTYPES, SMALL, peft, torch, train, transformers
 
 trl, datasets = map(importlib.import_module, ["trl", "datasets"])
 
 ORDERS = pathlib.Path(__file__).parents[2] / "deploy/examples/rewards/orders.py"
 STEPS, TIMED_STEPS, PROMPTS, GROUP, MAX_TOKENS, GRPO_RATE = 16, 3, 4, 8, 12, 5e-4
 DPO_STEPS, PAIRS, DPO_RATE = 12, 4, 1e-5
-# PyTorch emulates bf16 on other CPUs, which is many times slower than f32.
-HAS_BF16 = any(flag in pathlib.Path("/proc/cpuinfo").read_text() for flag in ("_bf16", " bf16"))
-DTYPES = ("float32", "bfloat16") if HAS_BF16 else ("float32",)
 
 
 def orders(count: int, seed: int) -> list[Any]:
