@@ -140,19 +140,20 @@ pub(crate) fn millionths(value: u32) -> f32 {
 
 /// Writes the transpose of `from` (`[rows][columns]`) to `to` (`[columns][rows]`).
 pub(crate) fn transpose(from: &[f32], columns: usize, to: &mut [f32]) {
-    /// Blocks of 16 by 16 keep both sides within a few cache lines.
-    const BLOCK: usize = 16;
+    /// One column of this many rows fills a cache line of the result, and needs only one bounds check.
+    const BAND: usize = 16;
     let rows = from.len() / columns;
-    for row_0 in (0..rows).step_by(BLOCK) {
-        let row_1 = rows.min(row_0 + BLOCK);
-        for column_0 in (0..columns).step_by(BLOCK) {
-            let column_1 = columns.min(column_0 + BLOCK);
-            for row in row_0..row_1 {
-                let line = &from[row * columns + column_0..row * columns + column_1];
-                for (i, &x) in line.iter().enumerate() {
-                    to[(column_0 + i) * rows + row] = x;
-                }
-            }
+    let row = |index: usize| &from[index * columns..][..columns];
+    let banded_rows = rows - rows % BAND;
+    for first in (0..banded_rows).step_by(BAND) {
+        let band: [&[f32]; BAND] = std::array::from_fn(|offset| row(first + offset));
+        for (column, line) in (0..columns).zip(to.chunks_exact_mut(rows)) {
+            line[first..first + BAND].copy_from_slice(&band.map(|values| values[column]));
+        }
+    }
+    for index in banded_rows..rows {
+        for (line, &value) in to.chunks_exact_mut(rows).zip(row(index)) {
+            line[index] = value;
         }
     }
 }
@@ -216,13 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn transpose_of_an_uneven_shape() {
-        let from: Vec<f32> = (0..19 * 37).map(|i| i as f32).collect();
-        let mut to = vec![0.0; from.len()];
-        transpose(&from, 37, &mut to);
-        for row in 0..19 {
-            for column in 0..37 {
-                assert_eq!(to[column * 19 + row].to_bits(), from[row * 37 + column].to_bits());
+    fn transpose_covers_whole_bands_and_the_remaining_rows() {
+        for (rows, columns) in [(0, 3), (1, 1), (15, 2), (16, 1), (19, 37), (32, 5), (50, 16)] {
+            let from: Vec<f32> = (1..=rows * columns).map(|i| i as f32).collect();
+            let mut to = vec![0.0; from.len()];
+            transpose(&from, columns, &mut to);
+            for (at, value) in from.iter().enumerate() {
+                let found = to[at % columns * rows + at / columns];
+                assert_eq!(found.to_bits(), value.to_bits(), "{rows} rows of {columns}");
             }
         }
     }
