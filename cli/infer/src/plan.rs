@@ -401,7 +401,7 @@ impl Plan {
         let answers = model.training.is_none();
         let only_answering = |text: String| if answers { text } else { String::new() };
         let rate = only_answering(format!(", about {:.0} tokens/s", self.tokens_per_s.max(1.0)));
-        let all = format!("{} of {}{rate}", machines.len(), count(owners as u64, "owner"));
+        let all = format!("{} from {}{rate}", machines.len(), count(owners as u64, "owner"));
         let mut lines = vec![("Machines", all)];
         for (machine, layers) in machines.iter().zip(stages).filter(|_| stages.len() > 1) {
             let (id, memory) = (short_id(&machine.id), format::bytes(model.memory_bytes(layers)));
