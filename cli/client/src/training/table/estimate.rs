@@ -10,7 +10,7 @@ use matrixai_training::segment::TRACE_STRIDE;
 /// from a profile of `bench/plan.py --table`.
 const UPDATE_OPS: u128 = 40;
 /// The cost of reordering and hashing one parameter and its momentum for a leaf of the trace, in the
-/// same unit. That profile suggests about 1,600 on a CPU without SHA instructions. A CPU with them
+/// same unit. That profile suggests about 1,300 on a CPU without SHA instructions. A CPU with them
 /// has not been measured, and may need about 600. Machines do not report whether they have those
 /// instructions, so this value lies between the two.
 const TRACE_LEAF_OPS: u128 = 1_000;
