@@ -292,7 +292,9 @@ fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
     let stage = market.cluster.follow(&job, "it exists", |_| true).array.unwrap().members.remove(0);
     let liar = crate::inference::worker_of(&market.cluster, &hex::encode(stage.machine));
     let files = files_below(&market.cluster.home.path().join(format!("worker-{}/data", liar + 1)));
-    for path in files.iter().filter(|path| path.parent().unwrap().ends_with("model-stages")) {
+    let stages = files.iter().filter(|path| path.parent().unwrap().ends_with("model-stages"));
+    // The machine may be fetching the other stage for a check, and then renames that `.part` file.
+    for path in stages.filter(|path| path.extension().is_none()) {
         let other = crate::inference::random_model(2);
         fs::File::options().write(true).open(path).unwrap().write_all_at(&other, 0).unwrap();
     }
