@@ -108,6 +108,22 @@ pub(crate) struct Sample {
     pub(crate) evidence: Vec<u8>,
 }
 
+/// A complete answer whose recipient has not been told so yet.
+#[derive(Debug)]
+pub(crate) struct Completion {
+    sequence: Sequence,
+    receipts: Vec<v1::StageReceipt>,
+    cached_tokens: u32,
+}
+
+impl Completion {
+    pub(crate) fn deliver(self) {
+        (self.sequence.keep)(self.receipts);
+        // The recipient may have left.
+        self.sequence.events.send(RemoteEvent::Done(self.cached_tokens)).ok();
+    }
+}
+
 /// The buyer's record of the input and output of one sequence in one stage.
 #[derive(Debug, Default)]
 struct Trace {
@@ -143,6 +159,7 @@ pub(crate) struct Pipeline {
     /// The input that is to be sent to each stage.
     pub(crate) outboxes: Vec<Vec<v1::SequenceInput>>,
     pub(crate) samples: Vec<Sample>,
+    pub(crate) completions: Vec<Completion>,
     /// The sequences that had to make room, youngest first.
     pub(crate) preempted: Vec<Sequence>,
 }
@@ -169,6 +186,7 @@ impl Pipeline {
             next_id: first_id,
             aborts: 0,
             samples: Vec::new(),
+            completions: Vec::new(),
             preempted: Vec::new(),
         }
     }
@@ -420,8 +438,8 @@ impl Pipeline {
                 "the machine that began this answer has sent other tokens than its successor",
             );
         }
-        (sequence.keep)(traces.into_iter().filter_map(|trace| trace.receipt).collect());
-        sequence.events.send(RemoteEvent::Done(cached_tokens)).ok();
+        let receipts = traces.into_iter().filter_map(|trace| trace.receipt).collect();
+        self.completions.push(Completion { sequence, receipts, cached_tokens });
     }
 }
 

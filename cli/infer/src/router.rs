@@ -243,6 +243,7 @@ impl RouterTask {
                 self.store.iter().for_each(|store| store.keep_sample(&sample));
                 self.tell_fleet(FleetCommand::Check(sample));
             }
+            RoutingAction::Complete(completion) => completion.deliver(),
             RoutingAction::Notify(text) => (self.notify)(&text),
         }
     }

@@ -6,7 +6,7 @@
 
 use crate::{
     budget::{UNPAID, is_final, loss_notice},
-    pipeline::{Pipeline, Sample, Sequence, StageMachine},
+    pipeline::{Completion, Pipeline, Sample, Sequence, StageMachine},
 };
 use matrixai_answers::PinnedModel;
 use matrixai_client::Error;
@@ -84,6 +84,9 @@ pub(crate) enum RoutingAction {
     Release([u8; 20], bool),
     Send([u8; 20], Vec<v1::SequenceInput>),
     Check(Sample),
+    /// Ends an answer. This follows the answer's `Check`, so that no crash can lose the sample of an
+    /// answer that its recipient has accepted.
+    Complete(Box<Completion>),
     Notify(String),
 }
 
@@ -443,6 +446,7 @@ impl Replica {
             }
         }
         actions.extend(pipeline.samples.drain(..).map(RoutingAction::Check));
+        actions.extend(pipeline.completions.drain(..).map(Box::new).map(RoutingAction::Complete));
         pipeline.preempted.drain(..).for_each(|sequence| waiting.push_front(sequence));
     }
 }

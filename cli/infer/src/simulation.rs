@@ -151,6 +151,7 @@ impl World {
                 }
             }
             RoutingAction::Check(_) => self.samples += 1,
+            RoutingAction::Complete(completion) => completion.deliver(),
             RoutingAction::Notify(_) => {}
         }
         None
@@ -238,19 +239,23 @@ impl World {
             for job in self.machines.keys().copied().collect::<Vec<_>>() {
                 self.output_of(job).into_iter().for_each(|event| self.handle(event));
             }
-            for client in self.clients.iter_mut().filter(|client| client.end.is_none()) {
-                while let Ok(event) = client.events.try_recv() {
-                    match event {
-                        RemoteEvent::Part(part) => {
-                            client.received.extend(part.tokens.iter().map(|token| token.id))
-                        }
-                        event => assert!(
-                            client
-                                .end
-                                .replace((matches!(event, RemoteEvent::Done(_)), self.now))
-                                .is_none()
-                        ),
+            self.receive();
+        }
+    }
+
+    fn receive(&mut self) {
+        for client in self.clients.iter_mut().filter(|client| client.end.is_none()) {
+            while let Ok(event) = client.events.try_recv() {
+                match event {
+                    RemoteEvent::Part(part) => {
+                        client.received.extend(part.tokens.iter().map(|token| token.id))
                     }
+                    event => assert!(
+                        client
+                            .end
+                            .replace((matches!(event, RemoteEvent::Done(_)), self.now))
+                            .is_none()
+                    ),
                 }
             }
         }
@@ -325,6 +330,21 @@ fn replicas_follow_the_load_between_their_bounds() {
     assert!(world.machines.len() == 3 && world.answered() == 40 && world.samples >= 3);
     world.run(700);
     assert_eq!((world.machines.len(), world.rented), (1, 3));
+}
+
+#[test]
+fn a_crash_before_the_sample_is_saved_leaves_the_answer_incomplete() {
+    let mut world = World::new(RouterSettings { replicas_min: 1, ..SETTINGS });
+    world.run(20);
+    world.submit(1, 1);
+    let reply = world.output_of(*world.machines.keys().next().unwrap()).unwrap();
+    for action in world.routing.handle(world.now, reply) {
+        world.receive();
+        assert!(world.answered() <= world.samples, "the answer has ended before {action:?}");
+        world.perform(action);
+    }
+    world.receive();
+    assert_eq!((world.answered(), world.samples), (1, 1));
 }
 
 #[test]
