@@ -78,7 +78,7 @@ impl Checks {
         self.log.applied(first.seen)?;
         self.roots.applied_first(first.seen.applied);
         self.twin.applied(first)?;
-        self.time.applied(first, true_ms)?;
+        self.time.applied(first, true_ms, coverage)?;
         self.money.applied(first)?;
         self.pay.applied(first)?;
         self.keys.applied(first, commands)?;

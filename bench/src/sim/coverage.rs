@@ -32,8 +32,8 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 const NOT_SIMULATED: [(&str, &str); 1] =
     [("ReportStorage", "simulated coordinators have no artifact store to measure")];
 
-/// A situation that a campaign must reach, because a check of jobs, disputes or pools would otherwise
-/// pass without having tested anything.
+/// A situation that a campaign must reach, because a check would otherwise pass without having
+/// tested anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Case {
     ProgramCompleted,
@@ -63,10 +63,12 @@ pub enum Case {
     StepsDisputed,
     ServedAnswerDisputed,
     BuyerChallenged,
+    EntryBackdated,
+    UnknownLeaderDuringRecovery,
 }
 
 impl Case {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 29] = [
         Self::ProgramCompleted,
         Self::NoisyProgramCompleted,
         Self::WasmCompleted,
@@ -94,6 +96,8 @@ impl Case {
         Self::StepsDisputed,
         Self::ServedAnswerDisputed,
         Self::BuyerChallenged,
+        Self::EntryBackdated,
+        Self::UnknownLeaderDuringRecovery,
     ];
 
     /// Returns the workload whose seeds must reach this case.
@@ -105,6 +109,7 @@ impl Case {
             | Self::StepsDisputed
             | Self::ServedAnswerDisputed
             | Self::BuyerChallenged => SeedWorkload::LanguageModels,
+            Self::EntryBackdated | Self::UnknownLeaderDuringRecovery => SeedWorkload::General,
             _ => SeedWorkload::VerifiedJobs,
         }
     }

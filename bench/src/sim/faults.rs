@@ -164,6 +164,11 @@ impl FaultPlan {
         self.rng.between(DOWN_US.0, DOWN_US.1)
     }
 
+    /// Samples the number of disk operations until a machine loses power.
+    pub fn operations_before_cut(&mut self) -> u64 {
+        self.rng.between(1, 40)
+    }
+
     /// Samples the duration of a coordinator's long outage.
     pub fn outage_duration(&mut self) -> Micros {
         self.rng.between(LONG_OUTAGE_US.0, LONG_OUTAGE_US.1)
@@ -212,7 +217,7 @@ impl FaultPlan {
                 Fault::Crash { nodes: others, power: true }
             }
             6 => Fault::Crash { nodes: nodes.to_vec(), power: true },
-            7..9 => Fault::PowerCut { node, operations: self.rng.between(1, 40) },
+            7..9 => Fault::PowerCut { node, operations: self.operations_before_cut() },
             9..11 => {
                 let task = *self.rng.pick(&TASKS);
                 let when = *self.rng.pick(&[

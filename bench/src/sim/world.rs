@@ -185,8 +185,12 @@ pub(super) struct Host {
     stopped_until: Micros,
     /// The time until which the machine is overloaded and applies entries slowly.
     lags_until: Micros,
+    /// The time before which a restarted process finishes applying no entry.
+    replays_until: Micros,
     /// The task at which the process will crash next, and the point within it.
     crash_at: Option<(&'static str, CrashPoint)>,
+    /// Whether the sync of a fetched snapshot has failed since the last one was installed.
+    fetch_sync_failed: bool,
     /// The completion time of the latest task of each kind. One thread runs all tasks of a kind in
     /// order.
     busy_until: BTreeMap<&'static str, Micros>,
@@ -211,7 +215,9 @@ impl Host {
             links: Vec::new(),
             stopped_until: 0,
             lags_until: 0,
+            replays_until: 0,
             crash_at: None,
+            fetch_sync_failed: false,
             busy_until: BTreeMap::new(),
             flipped: false,
             gone: false,

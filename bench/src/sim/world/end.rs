@@ -18,7 +18,9 @@ impl World {
     /// and cancelling pending faults.
     pub(super) fn heal(&mut self) -> CheckResult {
         self.healing = true;
-        self.long_outages.clear();
+        if !std::mem::take(&mut self.long_outages).is_empty() {
+            self.transfer_to_newest_voter();
+        }
         (self.leaders_to_isolate, self.isolated_leader) = (0, None);
         self.net.heal();
         for node in self.nodes() {

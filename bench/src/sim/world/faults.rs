@@ -86,7 +86,7 @@ impl World {
                 if !self.set_clock(*node, -behind_ms, lasts) {
                     return false;
                 }
-                self.crash_all(nodes, true);
+                self.restart_with_slow_clock(nodes, *node, lasts);
             }
             Fault::DiskFull { node, bytes } => {
                 self.host(*node).disk.set_free_space(Some(*bytes));
@@ -130,6 +130,22 @@ impl World {
                 self.slow_down(*node, down + lasts);
             }
             self.after(down, Event::Restart { node: *node });
+        }
+    }
+
+    /// Cuts the power of these nodes. The one with the slow clock restarts first, so that it is in
+    /// the first majority. All take seconds to replay their logs, so the next leader stamps entries
+    /// before it knows its predecessor's timestamps.
+    fn restart_with_slow_clock(&mut self, nodes: &[u64], slow: u64, lasts: Micros) {
+        let mut downtimes: Vec<Micros> = nodes.iter().map(|_| self.plan.downtime()).collect();
+        downtimes.sort_unstable();
+        let longest = downtimes.last().copied().unwrap_or(0);
+        let replays_until = (self.now + longest + lasts).min(FAULT_PHASE_US);
+        let others = nodes.iter().copied().filter(|node| *node != slow);
+        for (node, down) in [slow].into_iter().chain(others).zip(downtimes) {
+            self.crash(node, true);
+            self.host(node).replays_until = replays_until;
+            self.after(down, Event::Restart { node });
         }
     }
 

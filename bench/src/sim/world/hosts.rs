@@ -4,6 +4,7 @@ use super::{Event, Frame, Host, Requester, TICK_MS, World};
 use crate::sim::{
     checks::{CheckResult, Violation},
     clock::Micros,
+    coverage::Case,
     faults::CrashPoint,
     process::{Output, Process, Task, copy_archive_file, copy_snapshot},
 };
@@ -167,6 +168,9 @@ impl World {
         let host = self.host(node);
         let incarnation = host.incarnation;
         let until = host.busy_until.entry(task.name()).or_default();
+        if task == Task::Apply {
+            *until = (*until).max(host.replays_until);
+        }
         // An overloaded machine runs all its pending work together once it gets to it.
         *until = if lags { (*until).max(now + wait) } else { (*until).max(now) + takes };
         let at = *until;
@@ -189,6 +193,7 @@ impl World {
         let target = self.host(node).process.as_ref().map(|process| process.snapshots().clone());
         if !cut && self.rng.one_in(SYNC_FAILURE_ONE_IN) {
             self.host(node).disk.fail_sync();
+            self.host(node).fetch_sync_failed = true;
             self.coverage.point("a fetched snapshot could not be synced");
         }
         let arrived = match (source, target) {
@@ -199,6 +204,12 @@ impl World {
         };
         let index = reference.index;
         if arrived {
+            // Data that the failed sync dropped is missed only after a power cut, and only until
+            // the node has saved a snapshot of its own.
+            if std::mem::take(&mut self.host(node).fetch_sync_failed) && !self.healing {
+                let operations = self.plan.operations_before_cut();
+                self.host(node).disk.cut_in(operations);
+            }
             // The node's log starts after the snapshot from now on, however long the node takes to
             // load it.
             self.checks.archive.skipped_to(node, index);
@@ -288,6 +299,8 @@ impl World {
         let (reason, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
             NotAdmitted::Removed => (PeerRefusal::Removed, "a removed coordinator was refused"),
             NotAdmitted::Unknown { highest_known: knows } => {
+                let leads = self.healing && self.leader() == Some(from) && !self.is_removed(node);
+                self.coverage.case(Case::UnknownLeaderDuringRecovery, leads);
                 (PeerRefusal::Unknown { highest_known: knows }, "a stranger was refused")
             }
             NotAdmitted::Impostor => unreachable!("frames come from those whose number they name"),

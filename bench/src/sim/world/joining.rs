@@ -38,6 +38,17 @@ impl World {
         // Prefer the newest node half of the time, so that new members are tested as leaders.
         let newest = others.last().copied().filter(|_| self.rng.one_in(2));
         let to = newest.unwrap_or_else(|| *self.rng.pick(&others));
+        self.transfer_to(to);
+    }
+
+    /// Transfers the leadership to the voter that a returning node is least likely to know.
+    pub(super) fn transfer_to_newest_voter(&mut self) {
+        if let Some(newest) = self.newest.voters().map(|row| row.id.0).max() {
+            self.transfer_to(newest);
+        }
+    }
+
+    fn transfer_to(&mut self, to: u64) {
         let Some(leader) = self.leader() else { return };
         let started =
             self.host(leader).process.as_mut().is_some_and(|process| process.transfer_leader(to));
