@@ -15,7 +15,7 @@
 mod simulation;
 
 use matrixai_protocol::{philox::Draw, steps::CHECK_INTERVAL};
-use simulation::{Host, Scenario, run, uniform};
+use simulation::{Host, Sampling, Scenario, run, uniform};
 
 const BATCHES: [u32; 4] = [16, 64, 256, 1024];
 /// The numbers of machines that are tried. The fastest machines are taken first.
@@ -104,6 +104,7 @@ fn step_s(model: &Model, batch: u32, hosts: &[Host]) -> f64 {
         aggregator_mbit: AGGREGATOR_MBIT,
         sum_ms: 1e3 * model.trainable / SUMMED_PER_S,
         jitter: 0.15,
+        sampling: Sampling::NONE,
         checks: true,
         faults: Vec::new(),
     });

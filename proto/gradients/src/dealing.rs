@@ -176,7 +176,7 @@ impl Dealer {
     /// Records that a block of a member's share has arrived.
     pub fn block_received(&mut self, machine: Id, generation: u32, now_ms: f64) {
         if let Some(member) = self.working_member(machine, generation) {
-            member.work.last_block_ms = Some(now_ms);
+            member.record_block(now_ms);
         }
     }
 

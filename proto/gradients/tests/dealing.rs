@@ -5,7 +5,7 @@ mod simulation;
 
 use matrixai_gradients::dealing::{BatchProfile, Deal, Dealer, ReadyReport};
 use matrixai_protocol::philox::Draw;
-use simulation::{Fault, Host, Scenario, StepTrace, run, uniform};
+use simulation::{Fault, Host, Sampling, Scenario, StepTrace, run, uniform};
 
 /// Three unlike machines that need about 18 s for a step, with free transfers.
 fn typical() -> Scenario {
@@ -28,6 +28,7 @@ fn typical() -> Scenario {
         aggregator_mbit: 1_000.0,
         sum_ms: 0.0,
         jitter: 0.1,
+        sampling: Sampling::NONE,
         checks: false,
         faults: Vec::new(),
     }
@@ -39,8 +40,8 @@ fn duration_ms(trace: &[StepTrace]) -> f64 {
 
 /// Returns the time that the steps would take on one machine of this speed.
 fn ideal_ms(scenario: &Scenario, trace: &[StepTrace], gflops: f64) -> f64 {
-    let tokens: u64 = trace.iter().flat_map(|step| &step.tokens).sum();
-    tokens as f64 * scenario.ops_per_token / gflops / 1e6
+    let tokens: f64 = trace.iter().map(|step| step.work_tokens).sum();
+    tokens * scenario.ops_per_token / gflops / 1e6
 }
 
 #[track_caller]
@@ -111,13 +112,67 @@ fn a_machine_that_is_too_slow_gets_nothing_until_a_probe_shows_its_recovery() {
     assert_efficiency(&scenario, &trace[26..], 155.0, 0.95);
 }
 
+/// Three equal machines in GRPO, which need 7 s for a group with advantages and 2.3 s for another.
+fn grpo(skip_probability: f64) -> Scenario {
+    Scenario {
+        hosts: vec![Host { gflops: 30.0, ..typical().hosts[1] }; 3],
+        batch: 24,
+        tokens: (230, 250),
+        share_mbit: 20.0,
+        total_mbit: 25.0,
+        sampling: Sampling { work: 0.33, skip_probability },
+        ..typical()
+    }
+}
+
+#[test]
+fn examples_of_unpredictable_cost_cause_few_additional_shares_and_little_repeated_work() {
+    for scenario in [0.3, 0.65, 0.9].map(grpo) {
+        let trace = run(&scenario);
+        let shares: usize = trace.iter().map(|step| step.shares).sum();
+        assert!(shares < 5 * trace.len(), "{shares}");
+        let repeated: u32 = trace.iter().map(|step| step.starts - scenario.batch).sum();
+        assert!(repeated < scenario.steps * scenario.batch / 100, "{repeated}");
+        assert_efficiency(&scenario, &trace, 90.0, 0.88);
+    }
+}
+
+#[test]
+fn examples_of_unpredictable_cost_do_not_bias_the_measured_speeds() {
+    for (batch, skip_probability) in [(24, 0.3), (24, 0.65), (8, 0.3)] {
+        let scenario = Scenario { batch, steps: 96, ..grpo(skip_probability) };
+        let trace = run(&scenario);
+        let tokens: u64 = trace.iter().flat_map(|step| &step.tokens).sum();
+        let ms_per_token = ideal_ms(&scenario, &trace, 30.0) / tokens as f64;
+        for index in 0..3 {
+            let measured = trace.iter().map(|step| 1e3 / step.tokens_per_s[index].unwrap());
+            let ratio = measured.sum::<f64>() / trace.len() as f64 / ms_per_token;
+            assert!((0.93..1.07).contains(&ratio), "{batch}, {skip_probability}: {ratio}");
+        }
+    }
+}
+
+#[test]
+fn a_frozen_machine_is_noticed_although_the_cost_of_examples_is_unpredictable() {
+    for at_ms in (100_000..140_000).step_by(2_500).map(f64::from) {
+        let scenario = Scenario { steps: 6, faults: vec![(at_ms, 0, Fault::Freeze)], ..grpo(0.65) };
+        for step in run(&scenario).chunks(1) {
+            let excess_ms = duration_ms(step) - ideal_ms(&scenario, step, 60.0);
+            assert!(excess_ms < 15_000.0, "at {at_ms}: {excess_ms}");
+        }
+    }
+}
+
 #[test]
 fn every_step_completes_whatever_the_speeds_delays_and_faults() {
     let rng = &mut Draw::new(&[3; 32], 0);
-    for _ in 0..60 {
+    for _ in 0..120 {
         let mut scenario = Scenario { steps: 12, jitter: 0.95, checks: true, ..typical() };
         (scenario.batch, scenario.share_mbit) = (1 + rng.below(24) as u32, uniform(rng, 0.0, 40.0));
         scenario.ops_per_token = 10f64.powf(uniform(rng, 6.0, 9.5));
+        if rng.below(2) == 0 {
+            scenario.sampling = Sampling { work: 0.1, skip_probability: uniform(rng, 0.0, 1.0) };
+        }
         for (index, host) in scenario.hosts.iter_mut().enumerate() {
             (host.rated_gflops, host.delay_ms) =
                 (uniform(rng, 1.0, 900.0), uniform(rng, 0.0, 400.0));
@@ -209,6 +264,16 @@ fn the_first_complete_share_wins_a_race_against_an_overdue_member() {
         assert!(!dealer.offer(loser, generation, &[0, 3], 3_100.0));
         assert!(dealer.poll(3_100.0).iter().any(|deal| deal.generation != generation));
     }
+}
+
+#[test]
+fn an_example_is_timed_if_the_member_sends_its_share_early() {
+    let mut dealer = dealer();
+    let generation = deal_both(&mut dealer, 0)[0].generation;
+    dealer.started(A, generation, 3, false, 0.0);
+    [2_000.0, 3_000.0].into_iter().for_each(|ms| dealer.block_received(A, generation, ms));
+    assert!(dealer.offer(A, generation, &[3], 3_000.0));
+    assert_eq!(dealer.tokens_per_s(A), Some(20.0));
 }
 
 #[test]

@@ -12,6 +12,9 @@ use std::{collections::BTreeSet, mem};
 /// A member is overdue when its next message is late by this time, or by half of the predicted wait
 /// if that is longer.
 const GRACE_MS: f64 = 2_000.0;
+/// An example is not overdue before it has taken this multiple of the time per token of the slowest
+/// recent one. In GRPO, a group with advantages takes several times as long as one without.
+const SILENCE_MARGIN: f64 = 1.25;
 /// The factor by which the grace period is longer until a member's speed has been measured.
 const UNMEASURED_GRACE_FACTOR: f64 = 4.0;
 /// A share that keeps arriving is overdue after this multiple of its usual delay and the grace.
@@ -42,6 +45,8 @@ struct Running {
     tokens: f64,
     since_ms: f64,
     is_last: bool,
+    /// The time until the first block of the share arrived, or 0 before that.
+    silence_ms: f64,
 }
 
 /// A member's work in its current generation.
@@ -174,18 +179,37 @@ impl Member {
         }
         self.work.queue.retain(|queued| *queued != example);
         self.work.unsent.push(example);
-        self.work.running = Some(Running { tokens: tokens.into(), since_ms: now_ms, is_last });
+        self.work.running =
+            Some(Running { tokens: tokens.into(), since_ms: now_ms, is_last, silence_ms: 0.0 });
+    }
+
+    /// Records the arrival of a block, and measures the member if it is the first of a share.
+    pub(super) fn record_block(&mut self, now_ms: f64) {
+        let is_first = self.work.last_block_ms.replace(now_ms).is_none();
+        let Some(running) = self.work.running.as_mut().filter(|_| is_first) else { return };
+        running.silence_ms = now_ms - running.since_ms;
+        if running.is_last {
+            self.timing.record_silence(running.tokens, running.silence_ms);
+        } else {
+            // The rest of the queue was withdrawn, so the member finished the example before it
+            // began to send. That happens mostly to slow examples, and an estimate that left them
+            // out would make the next ones look late as well.
+            self.timing.record_example(running.tokens, running.silence_ms);
+        }
     }
 
     /// Measures the member by a complete share of this many examples.
     pub(super) fn record_share(&mut self, examples: usize, now_ms: f64) {
         let Some(running) = self.work.running else { return };
         let (elapsed_ms, predicted_ms) = (now_ms - running.since_ms, self.duration_ms(running));
-        // A single example does not show how its time divides into computing and sending. The
-        // estimate errs towards a high speed, because the member then gets two examples, which do.
+        // A single example shows only that its computation ended between the first block and the
+        // last. A prediction within that interval stands, even if its speed is too high, because
+        // the member then gets two examples, which show the speed exactly.
         let is_unmeasured = self.timing.measured_ms_per_token().is_none();
-        if examples == 1 && (is_unmeasured || elapsed_ms < predicted_ms) {
-            self.timing.record_example(running.tokens, elapsed_ms.min(predicted_ms));
+        let is_plausible = (running.silence_ms..=elapsed_ms).contains(&predicted_ms);
+        if examples == 1 && running.is_last && (is_unmeasured || !is_plausible) {
+            let nearest_ms = predicted_ms.max(running.silence_ms).min(elapsed_ms);
+            self.timing.record_example(running.tokens, nearest_ms);
         }
         if self.work.is_probe {
             self.timing.upload = Delay::default();
@@ -262,7 +286,8 @@ impl Member {
         let (end_ms, grace_ms) = (running.since_ms + duration_ms, grace(duration_ms));
         let silent_ms = self.work.last_block_ms.map_or(end_ms, |ms| ms.max(end_ms)) + grace_ms;
         let slow_ms = |upload_ms| end_ms + UPLOAD_FACTOR_MAX * (upload_ms + grace_ms);
-        timing.upload_ms().map_or(silent_ms, |upload_ms| silent_ms.min(slow_ms(upload_ms)))
+        let usual_ms = timing.upload_ms().map_or(silent_ms, |ms| silent_ms.min(slow_ms(ms)));
+        usual_ms.max(running.since_ms + SILENCE_MARGIN * timing.longest_silence_ms(running.tokens))
     }
 
     /// Describes the member's future for the balancer. The lane holds the end of the queue, whose
@@ -306,8 +331,13 @@ impl Member {
         lane
     }
 
+    /// Returns the example's computing time. The first block of a share marks its end, or is a lower
+    /// bound if the example is a last one, whose blocks are sent during the backward pass.
     fn duration_ms(&self, running: Running) -> f64 {
-        running.tokens * self.timing.ms_per_token()
+        if !running.is_last && self.work.last_block_ms.is_some() {
+            return running.silence_ms;
+        }
+        running.silence_ms.max(running.tokens * self.timing.ms_per_token())
     }
 
     /// Returns the time at which the member was or should be free to start an example.

@@ -1,5 +1,7 @@
 //! Estimates a member's speed and its fixed delays from the arrival times of its messages.
 
+use std::collections::VecDeque;
+
 /// The weight that the speed samples of a step keep in the next step.
 const DECAY: f64 = 0.6;
 /// A speed sample counts as at most this multiple of the prediction, plus `PAUSE_MS`, so that one
@@ -10,6 +12,12 @@ const PAUSE_MS: f64 = 1_000.0;
 const MS_PER_TOKEN_MIN: f64 = 1e-6;
 /// The number of recent samples of which a delay is the median.
 const DELAY_SAMPLES: usize = 5;
+/// The number of recent examples of which the slowest is remembered. Whatever the distribution of
+/// their times, the next one is slower still with a probability of 1 in 65.
+const SILENCE_SAMPLES: usize = 64;
+/// The slowest example counts as at most this multiple of the mean, which bounds the time for which
+/// a member can stall a step after it has been slow on purpose.
+const SILENCE_FACTOR_MAX: f64 = 8.0;
 
 /// The median of a delay's recent samples. A mean would be distorted by the steps that follow a
 /// checkpoint, and by the large gradients of the first steps.
@@ -37,6 +45,8 @@ pub(super) struct Timing {
     /// The moving average of the time per token, and the decayed number of tokens behind it.
     ms_per_token: Option<f64>,
     weight: f64,
+    /// The time per token from the start of each recent example until the member's next message.
+    silences: VecDeque<f64>,
     /// The time from the publication of a total until the member is ready for the next step.
     pub(super) download: Delay,
     /// The time until a ready and idle member starts an example that it was dealt.
@@ -92,8 +102,22 @@ impl Timing {
         self.upload.median.or(self.prior.upload_ms)
     }
 
+    /// Returns the time for which the member would be silent if an example of this size were as slow
+    /// as the slowest recent one.
+    pub(super) fn longest_silence_ms(&self, tokens: f64) -> f64 {
+        let slowest = self.silences.iter().copied().fold(0.0, f64::max);
+        tokens * slowest.min(SILENCE_FACTOR_MAX * self.ms_per_token())
+    }
+
+    /// Records the time from the start of an example until the member's next message.
+    pub(super) fn record_silence(&mut self, tokens: f64, ms: f64) {
+        self.silences.push_front(ms / tokens);
+        self.silences.truncate(SILENCE_SAMPLES);
+    }
+
     /// Records the time that an example took.
     pub(super) fn record_example(&mut self, tokens: f64, ms: f64) {
+        self.record_silence(tokens, ms);
         let longest = |rate: f64| SLOWDOWN_MAX * rate * tokens + PAUSE_MS;
         let ms = self.ms_per_token.map_or(ms, |rate| ms.min(longest(rate)));
         let sum = self.ms_per_token() * self.weight + ms;
@@ -112,4 +136,19 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len().checked_sub(1)? / 2).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_silence_counts_only_up_to_a_limit_and_is_forgotten() {
+        let mut timing = Timing::new(1.0);
+        timing.record_silence(10.0, 1e6);
+        (0..63).for_each(|_| timing.record_example(10.0, 20.0));
+        assert_eq!(timing.longest_silence_ms(100.0), 1_600.0);
+        timing.record_example(10.0, 20.0);
+        assert_eq!(timing.longest_silence_ms(100.0), 200.0);
+    }
 }

@@ -35,6 +35,21 @@ pub(crate) enum Fault {
     Speed(f64),
 }
 
+/// The cost of examples in GRPO, where a group is always sampled, but trained on only if its rewards
+/// differ. Nobody knows that before the example has been computed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sampling {
+    /// The fraction of an example's declared work that goes into sampling.
+    pub(crate) work: f64,
+    /// The probability that an example ends after its sampling.
+    pub(crate) skip_probability: f64,
+}
+
+impl Sampling {
+    /// Supervised training, in which every example takes its declared work.
+    pub(crate) const NONE: Self = Self { work: 0.0, skip_probability: 0.0 };
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
     pub(crate) hosts: Vec<Host>,
@@ -54,6 +69,7 @@ pub(crate) struct Scenario {
     pub(crate) sum_ms: f64,
     /// The largest relative deviation of an example's time from its mean.
     pub(crate) jitter: f64,
+    pub(crate) sampling: Sampling,
     /// Whether one step in each segment is recomputed, divided among the machines by their work.
     pub(crate) checks: bool,
     /// The time, the machine and the kind of each fault.
@@ -66,6 +82,13 @@ pub(crate) struct StepTrace {
     pub(crate) ms: f64,
     /// The accepted tokens of each machine.
     pub(crate) tokens: Vec<u64>,
+    /// The work that the step's examples really take, in tokens.
+    pub(crate) work_tokens: f64,
+    /// The number of accepted shares, and of started examples including the discarded ones.
+    pub(crate) shares: usize,
+    pub(crate) starts: u32,
+    /// The dealer's estimate of each machine's speed at the end of the step.
+    pub(crate) tokens_per_s: Vec<Option<f64>>,
     /// The checks that all machines still have to compute at the end of the step, in tokens.
     pub(crate) backlog_tokens: f64,
 }
@@ -124,6 +147,7 @@ struct Simulation {
     egress_ms: f64,
     began_ms: f64,
     shares: Vec<(usize, Vec<u32>)>,
+    starts: u32,
     trace: Vec<StepTrace>,
 }
 
@@ -154,6 +178,7 @@ pub(crate) fn run(scenario: &Scenario) -> Vec<StepTrace> {
         egress_ms: 0.0,
         began_ms: 0.0,
         shares: Vec::new(),
+        starts: 0,
         trace: Vec::new(),
     };
     simulation.dealer.set_limit(scenario.steps);
@@ -184,6 +209,16 @@ impl Simulation {
 
     fn ms_per_token(&self, index: usize) -> f64 {
         self.scenario.ops_per_token / self.scenario.hosts[index].gflops / 1e6
+    }
+
+    /// Returns the work of an example's sampling and of its training, in tokens. It is the same on
+    /// every machine.
+    fn work_of(&self, step: u32, example: u32) -> (f64, f64) {
+        let Sampling { work, skip_probability } = self.scenario.sampling;
+        let tokens = f64::from(self.batches[step as usize][example as usize]);
+        let rng = &mut Draw::new(&[8; 32], (step * self.scenario.batch + example).into());
+        let is_skipped = uniform(rng, 0.0, 1.0) < skip_probability;
+        (work * tokens, if is_skipped { 0.0 } else { (1.0 - work) * tokens })
     }
 
     fn advance(&mut self) {
@@ -236,6 +271,7 @@ impl Simulation {
 
     fn publish(&mut self) {
         let (mut tokens, mut examples) = (vec![0; self.workers.len()], Vec::new());
+        let shares = self.shares.len();
         for (index, share) in self.shares.drain(..) {
             tokens[index] += self.dealer.tokens_of(&share);
             examples.extend(share);
@@ -252,8 +288,18 @@ impl Simulation {
                 self.schedule(self.now_ms, index, Event::Download);
             }
         }
-        let backlog_tokens = self.workers.iter().map(|worker| worker.backlog_tokens).sum();
-        self.trace.push(StepTrace { ms: self.now_ms - self.began_ms, tokens, backlog_tokens });
+        let work = examples.iter().map(|example| self.work_of(step - 1, *example));
+        let speed = |index: usize| self.dealer.tokens_per_s([index as u8; 20]);
+        self.trace.push(StepTrace {
+            ms: self.now_ms - self.began_ms,
+            tokens,
+            work_tokens: work.map(|(sampled, trained)| sampled + trained).sum(),
+            shares,
+            starts: self.starts,
+            tokens_per_s: (0..self.workers.len()).map(speed).collect(),
+            backlog_tokens: self.workers.iter().map(|worker| worker.backlog_tokens).sum(),
+        });
+        self.starts = 0;
         self.began_ms = self.now_ms;
         self.dealer.begin(step, self.now_ms);
     }
@@ -358,15 +404,18 @@ impl Simulation {
             }
             return;
         };
-        let tokens = f64::from(self.batches[worker.step as usize][example as usize]);
-        let jitter = self.scenario.jitter;
-        let ms = tokens * ms_per_token * uniform(&mut self.rng, 1.0 - jitter, 1.0 + jitter);
+        let (sampled, trained) = self.work_of(self.workers[index].step, example);
+        let (jitter, worker) = (self.scenario.jitter, &mut self.workers[index]);
+        let ms_per_token = ms_per_token * uniform(&mut self.rng, 1.0 - jitter, 1.0 + jitter);
+        let ms = (sampled + trained) * ms_per_token;
+        self.starts += 1;
         worker.started.insert(example);
         worker.sum.push(example);
         worker.computed_ms = now_ms + ms;
         self.send(index, Event::Started(generation, example, last));
         if last {
-            self.schedule(now_ms + FORWARD * ms, index, Event::Upload(generation, 0));
+            let first_block_ms = (sampled + FORWARD * trained) * ms_per_token;
+            self.schedule(now_ms + first_block_ms, index, Event::Upload(generation, 0));
         } else {
             self.schedule(now_ms + ms, index, Event::Computed(generation));
         }
