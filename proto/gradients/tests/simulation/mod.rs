@@ -216,7 +216,7 @@ impl Simulation {
     fn work_of(&self, step: u32, example: u32) -> (f64, f64) {
         let Sampling { work, skip_probability } = self.scenario.sampling;
         let tokens = f64::from(self.batches[step as usize][example as usize]);
-        let rng = &mut Draw::new(&[8; 32], (step * self.scenario.batch + example).into());
+        let rng = &mut Draw::new(&[8; 32], step * self.scenario.batch + example);
         let is_skipped = uniform(rng, 0.0, 1.0) < skip_probability;
         (work * tokens, if is_skipped { 0.0 } else { (1.0 - work) * tokens })
     }
