@@ -145,7 +145,8 @@ fn examples_of_unpredictable_cost_do_not_bias_the_measured_speeds() {
         let tokens: u64 = trace.iter().flat_map(|step| &step.tokens).sum();
         let ms_per_token = ideal_ms(&scenario, &trace, 30.0) / tokens as f64;
         for index in 0..3 {
-            let measured = trace.iter().map(|step| 1e3 / step.tokens_per_s[index].unwrap());
+            let measured =
+                trace.iter().map(|step| 1e3 / step.tokens_per_s[index].expect("a speed"));
             let ratio = measured.sum::<f64>() / trace.len() as f64 / ms_per_token;
             assert!((0.93..1.07).contains(&ratio), "{batch}, {skip_probability}: {ratio}");
         }
