@@ -118,10 +118,14 @@ fn the_reward_rises_and_the_adapter_survives_the_loss_of_a_machine() {
     let closed = cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
     assert_eq!(closed.state, "settled", "{}", closed.reason);
     let receipt = buyer(&cluster, &format!("job result {job} --model survived")).unwrap();
-    assert!(adapter(&cluster, "survived") == trained_here(&cluster, &train).0);
+    let (local_adapter, local) = trained_here(&cluster, &train);
+    assert!(adapter(&cluster, "survived") == local_adapter);
+    // The length of a segment depends on the machines' speeds, and a long first segment already
+    // contains much of the rise. The identical local run reports at fixed intervals.
+    let first = local["objective"]["steps"][0]["reward"].as_f64().unwrap();
     let segments = receipt["objective"]["steps"].as_array().unwrap();
-    let [first, last] = [0, segments.len() - 1].map(|at| segments[at]["reward"].as_f64().unwrap());
-    assert!(last > first + 0.1, "{segments:?}");
+    let last = segments.last().unwrap()["reward"].as_f64().unwrap();
+    assert!(last > first + 0.1, "{first}, {segments:?}");
     cluster.assert_conserved();
 }
 
