@@ -262,12 +262,12 @@ pub(super) fn requested_mode(
 // start with a low demand, and search again whenever the planned job needs more. The disk space only
 // grows and is limited, and each further duration excludes an offer, so the loops end.
 impl Market<'_> {
-    /// Plans training in rounds on machines of similar speed.
     fn verifier_query(&self) -> VerifierQuery {
         let query = self.options.verifier_query();
         self.encryption.map_or(query.clone(), |of| query.among_trusted(of))
     }
 
+    /// Plans training in rounds on machines of similar speed.
     async fn plan_rounds(
         &self,
         planner: &RoundsPlanner<'_>,
