@@ -40,7 +40,8 @@ ExecStart=bash /root/services.sh
 StandardOutput=tty
 END
 mkfs.ext4 -q -d "$root" "$work/disk" 4G
-timeout 300 qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 3G -nographic -no-reboot -nic none \
+# The emulated run takes about four minutes on two slow cores, and this deadline only ends one that hangs.
+timeout 900 qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 3G -nographic -no-reboot -nic none \
     -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
     -append "root=/dev/vda rw init=/lib/systemd/systemd console=ttyS0 quiet panic=-1 systemd.unit=try.service" < /dev/null | tee "$work/console"
 grep -q 'the services work' "$work/console"

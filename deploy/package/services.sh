@@ -21,6 +21,9 @@ install -m 600 account.key /etc/matrixai/owner.key
 sed -i 's/^#owner_key/owner_key/; s/^programs = .*/programs = "owner"/' /etc/matrixai/worker.toml
 systemctl enable --now matrixai-worker
 
+echo "The system has only cgroup v2."
+test "$(stat --file-system --format %T /sys/fs/cgroup)" = cgroup2fs
+
 echo "A program runs in a cgroup below the service's, and sees only its own processes."
 matrixai run -- cat /proc/self/cgroup | grep matrixai-worker.service/
 matrixai run -- sh -c '! grep -qs systemd /proc/[0-9]*/comm'
