@@ -17,7 +17,8 @@ use std::{
 
 /// The cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
-/// The name prefix of the programs' cgroup, which is followed by the worker's PID.
+/// The name prefix of the programs' cgroup. The worker's PID follows it, and then a hyphen and a
+/// number if that name is taken.
 const NAME_PREFIX: &str = "programs-";
 /// The CPU bandwidth period in microseconds.
 const PERIOD_US: u64 = 100_000;
@@ -145,7 +146,6 @@ impl ProgramsCgroup {
     /// Creates the programs' cgroups. `own` is the contents of `/proc/self/cgroup`.
     fn create(root: &Path, own: &str, cores: u32, ram_bytes: u64) -> io::Result<Self> {
         let is_v2 = root.join("cgroup.controllers").exists();
-        let name = format!("{NAME_PREFIX}{}", process::id());
         let create_cgroup = |limits: &str| {
             let group = group_of(own, if is_v2 { "" } else { limits });
             let group = group.ok_or_else(|| {
@@ -154,9 +154,7 @@ impl ProgramsCgroup {
             let parent =
                 if is_v2 { delegating_cgroup(root, group)? } else { root.join(limits).join(group) };
             remove_stale(&parent)?;
-            let dir = parent.join(&name);
-            fs::create_dir(&dir)?;
-            Ok::<_, io::Error>(dir)
+            create_unused(&parent)
         };
         let memory = create_cgroup("memory")?;
         let all = if is_v2 {
@@ -280,6 +278,19 @@ fn group_of<'a>(own: &'a str, limits: &str) -> Option<&'a str> {
         .map(|(_, path)| path.trim_start_matches('/'))
 }
 
+/// Creates a cgroup for this process's programs. A worker keeps its PID when it re-executes itself
+/// after a full disk, and its earlier cgroup remains if that still had processes.
+fn create_unused(parent: &Path) -> io::Result<PathBuf> {
+    let name = format!("{NAME_PREFIX}{}", process::id());
+    let (mut dir, mut taken) = (parent.join(&name), 0u64);
+    while dir.exists() {
+        taken += 1;
+        dir = parent.join(format!("{name}-{taken}"));
+    }
+    fs::create_dir(&dir)?;
+    Ok(dir)
+}
+
 /// Removes the cgroups left behind by workers that were killed.
 fn remove_stale(parent: &Path) -> io::Result<()> {
     let dirs = |at: &Path| {
@@ -287,6 +298,7 @@ fn remove_stale(parent: &Path) -> io::Result<()> {
     };
     let gone = |name: &str| {
         name.strip_prefix(NAME_PREFIX)
+            .and_then(|rest| rest.split('-').next())
             .is_some_and(|worker| !Path::new("/proc").join(worker).exists())
     };
     for stale in dirs(parent)?.filter(|entry| gone(&entry.file_name().to_string_lossy())) {
@@ -393,6 +405,23 @@ mod tests {
         assert_eq!(read_file(&group.dir, "memory.limit_in_bytes"), (33u64 << 20).to_string());
         group.set_memory_limit(0);
         assert_eq!(read_file(&group.dir, "memory.limit_in_bytes"), "-1");
+    }
+
+    #[test]
+    fn a_worker_that_finds_its_earlier_cgroup_still_limits_programs() {
+        let earlier = format!("memory/programs-{}/0", process::id());
+        let root = system(&[&earlier, "memory/programs-9999999-1/0"]);
+        let create = || ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 1_600).unwrap();
+        let limits = Limits(Some(Arc::new(create())));
+        let group = limits.group(77, None).unwrap();
+        assert_eq!(read_file(group.dir.parent().unwrap(), "memory.limit_in_bytes"), "1500");
+        assert_eq!(read_file(&group.dir, "cgroup.procs"), "77");
+
+        // Another worker removes such a cgroup only after its process has ended.
+        let empty = create_unused(&root.path().join("memory")).unwrap();
+        remove_stale(&root.path().join("memory")).unwrap();
+        assert!(empty.exists());
+        assert!(!root.path().join("memory/programs-9999999-1").exists());
     }
 
     #[test]
