@@ -97,8 +97,11 @@ class Jobs:
         try:
             job = self.cluster.run(line, script, key="verified")
         except CommandError as error:
+            # A job that fails may still have outvoted a machine.
+            verification = error.value.get("verification", {})
+            self.rejected.update(verification.get("rejected", []))
             # The liar and one honest machine differ, and no third owner is free to break the tie.
-            if error.value.get("verification", {}).get("reproducible") is False:
+            if verification.get("reproducible") is False:
                 raise CommandError("not_reproducible", str(error)) from error
             raise
         self.rejected.update(job["verification"]["rejected"])
