@@ -278,8 +278,8 @@ fn group_of<'a>(own: &'a str, limits: &str) -> Option<&'a str> {
         .map(|(_, path)| path.trim_start_matches('/'))
 }
 
-/// Creates a cgroup for this process's programs. A worker keeps its PID when it re-executes itself
-/// after a full disk, and its earlier cgroup remains if that still had processes.
+/// Creates a cgroup for this process's programs. A leftover cgroup may have the same PID in its
+/// name, because PIDs are reused and a worker re-executes itself if its disk is full at start-up.
 fn create_unused(parent: &Path) -> io::Result<PathBuf> {
     let name = format!("{NAME_PREFIX}{}", process::id());
     let (mut dir, mut taken) = (parent.join(&name), 0u64);
@@ -411,8 +411,8 @@ mod tests {
     fn a_worker_that_finds_its_earlier_cgroup_still_limits_programs() {
         let earlier = format!("memory/programs-{}/0", process::id());
         let root = system(&[&earlier, "memory/programs-9999999-1/0"]);
-        let create = || ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 1_600).unwrap();
-        let limits = Limits(Some(Arc::new(create())));
+        let all = ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 1_600).unwrap();
+        let limits = Limits(Some(Arc::new(all)));
         let group = limits.group(77, None).unwrap();
         assert_eq!(read_file(group.dir.parent().unwrap(), "memory.limit_in_bytes"), "1500");
         assert_eq!(read_file(&group.dir, "cgroup.procs"), "77");
