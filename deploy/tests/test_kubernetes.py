@@ -113,7 +113,8 @@ def has_full_quorum(host: Host) -> bool:
 def replace_pods(host: Host, *names: str) -> None:
     """Deletes pods and waits until their replacements, which have other IP addresses, are ready."""
     old = {pod["status"]["podIP"] for pod in objects(host, "pods").values()}
-    host.run("kubectl", "delete", "pods", *names)
+    # kubectl 1.34 can mistake a pod's replacement for the deleted pod, and then waits forever (kubernetes/kubernetes#135562).
+    host.run("kubectl", "delete", "pods", "--wait=false", *names)
 
     def are_replaced() -> bool:
         pods = objects(host, "pods")
