@@ -19,7 +19,7 @@ use crate::{
     inference::{INFER, ask, files_below, furnish, swap_model},
     language_models::{add_buyer, buyer},
     planners::{TABLE, serve},
-    steps::liar::FalseShares,
+    steps::liar::FalseChecks,
     verified::{ECHO, compile, liar::FalseResults},
 };
 use accomplice::{Forger, Slanderer};
@@ -30,8 +30,12 @@ use std::{
     io::{BufRead as _, BufReader},
     os::unix::fs::FileExt as _,
     process::Stdio,
+    sync::Arc,
 };
-use tokio::runtime::{Builder, Runtime};
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::Semaphore,
+};
 
 const STAGES: &str = "train --model model.gguf --data counting.jsonl --batch 2 --seed 5";
 /// The deposit of each machine, in MAI.
@@ -180,10 +184,12 @@ pub(crate) fn assert_convicted(cluster: &Cluster, machine: &str) -> Value {
 
 #[test]
 fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
-    let mut market = Market::new(&["0.3"; 5], 2);
+    // The spare is the fastest machine, so that the order admits it however the measured speeds vary.
+    let mut market = Market::new(&["0.3", "0.3", "0.3", "0.3", "0.5"], 2);
     market.script(1, Slanderer);
     market.script(2, Slanderer);
-    market.script(3, FalseShares::new(market.cluster.addresses(), true));
+    let release = Arc::new(Semaphore::new(0));
+    market.script(3, FalseChecks::new(market.cluster.addresses(), Arc::clone(&release)));
     let assert_paid = |receipt: &Value, out: &str| {
         let own = share(receipt, &market.machine(0));
         assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
@@ -198,21 +204,25 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
         market.assert_bisected(&market.assert_lost(verifier));
     }
 
-    // The members of a step-synchronous job check each other. The job needs a second owner to go on,
-    // whose machine is offered only after the verdict.
-    let line =
-        format!("{language} step --machines 2 --where {} --out steps", market.only(&[0, 3, 4]));
+    // The members of a step-synchronous job check each other. The spare is offered after the match, so
+    // that the liar becomes a member. It must be on offer before the verdict, because the honest member
+    // would otherwise check its own shares, and the proof would hold only with `--all`.
+    let line = format!("{language} step --machines 2 --where {} --detach", market.only(&[0, 3, 4]));
     let (spare, key) = (market.machine(4), "--key=trainer-5.key");
     for offer in market.cluster.run(&["offer", "list", "--mine", key]).as_array().unwrap() {
         market.cluster.run(&["offer", "withdraw", offer["offer"].as_str().unwrap(), key]);
     }
-    let line = format!("{line} --yes --key buyer.key");
-    let mut command = market.cluster.command(&line.split(' ').collect::<Vec<_>>());
-    let training = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    market.assert_bisected(&market.assert_lost(3));
+    let submitted = buyer(&market.cluster, &line).unwrap();
+    let job = submitted["job"].as_str().unwrap();
+    let id = hex::decode(job).unwrap();
+    market.cluster.follow(&id, "it has two members", |job| job.shares.len() == 2);
     market.cluster.run(&["offer", "make", &spare, "--price", "0.4", key]);
-    let printed = String::from_utf8(training.wait_with_output().unwrap().stdout).unwrap();
-    assert_paid(&printed.lines().last().unwrap().parse().unwrap(), "steps");
+    market.only(&[4]);
+    release.add_permits(1);
+    market.assert_bisected(&market.assert_lost(3));
+    market.cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
+    let receipt = buyer(&market.cluster, &format!("job result {job} --model steps")).unwrap();
+    assert_paid(&receipt, "steps");
     assert!(market.booked(0, "dispute_cost", "balance_change") > 0);
     market.assert_unharmed(0);
 }

@@ -138,7 +138,7 @@ fn is_convicted_for_its_first_segment(forgery: Forgery) {
     // Prices rise with the position, and the cheaper of a job's two machines trains.
     let cheapest = usize::from(spare == 0);
     let cheat = cluster.workers[cheapest].text("machine");
-    let liar = FalseShares::new(cluster.addresses(), false).with(forgery);
+    let liar = FalseShares::new(cluster.addresses()).with(forgery);
     Machine::take_over(&mut cluster, cheapest).serve(&runtime, liar);
     // The job has two checked steps, because the adapter is not yet old in step 0.
     let train = format!("{GRPO} --steps 32");

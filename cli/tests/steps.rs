@@ -183,7 +183,7 @@ fn a_machine_that_sends_false_gradients_is_named_and_its_steps_are_redone() {
     cluster.add_workers(&["0.3"; 3]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let cheat = cluster.workers[2].text("machine");
-    let liar = liar::FalseShares::new(cluster.addresses(), false);
+    let liar = liar::FalseShares::new(cluster.addresses());
     Machine::take_over(&mut cluster, 2).serve(&runtime, liar);
     let receipt =
         buyer(&cluster, &format!("{TRAIN} --steps 48 --machines 3 --public --out redone")).unwrap();

@@ -1,5 +1,5 @@
-//! A scripted member that follows every step and reports every checkpoint correctly, but sends false
-//! shares, and can contradict the shares of others.
+//! Scripted members that follow every step and report every checkpoint correctly, but either send false
+//! shares or contradict the shares of others.
 
 use crate::harness::{
     client::submit_to_any,
@@ -35,7 +35,7 @@ use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Streaming;
 
 /// The record and the total of each step so far.
@@ -54,19 +54,18 @@ pub(crate) enum Forgery {
 
 pub(crate) struct FalseShares {
     coordinators: Vec<String>,
-    forgery: Forgery,
-    /// Whether the member contradicts the shares that it checks, instead of failing the checks.
-    slanders: bool,
+    /// A member without a forgery never asks for examples, and so has no shares.
+    forgery: Option<Forgery>,
     steps: Steps,
 }
 
 impl FalseShares {
-    pub(crate) fn new(coordinators: Vec<String>, slanders: bool) -> Self {
-        Self { coordinators, forgery: Forgery::Zeros, slanders, steps: Arc::default() }
+    pub(crate) fn new(coordinators: Vec<String>) -> Self {
+        Self { coordinators, forgery: Some(Forgery::Zeros), steps: Arc::default() }
     }
 
     pub(crate) fn with(self, forgery: Forgery) -> Self {
-        Self { forgery, ..self }
+        Self { forgery: Some(forgery), ..self }
     }
 }
 
@@ -81,19 +80,6 @@ impl Behaviour for FalseShares {
                     Arc::clone(&self.steps),
                 ));
                 None
-            }
-            // The job has at most 16 steps, so that one of them is checked.
-            Task::Check(v1::CheckTask { job, attempt, round, .. }) if self.slanders => {
-                let opening =
-                    ShareOpening { claim: [1; 32], traces: vec![[2; 32]], path: Vec::new() };
-                let openings = vec![(&opening).into()];
-                Some(Kind::SharesChecked(v1::SharesChecked {
-                    job,
-                    attempt,
-                    round,
-                    openings,
-                    ..Default::default()
-                }))
             }
             Task::Check(v1::CheckTask { job, attempt, .. }) => {
                 let reason = "internal".to_owned();
@@ -124,6 +110,37 @@ impl Behaviour for FalseShares {
                 Some(steps.get(step as usize)?.1.iter().flat_map(|of| of.to_le_bytes()).collect())
             }
         }
+    }
+}
+
+/// A member that computes no shares, and contradicts those that it checks. It reports a check only once
+/// `release` has a permit.
+pub(crate) struct FalseChecks {
+    member: FalseShares,
+    release: Arc<Semaphore>,
+}
+
+impl FalseChecks {
+    pub(crate) fn new(coordinators: Vec<String>, release: Arc<Semaphore>) -> Self {
+        Self { member: FalseShares { forgery: None, ..FalseShares::new(coordinators) }, release }
+    }
+}
+
+impl Behaviour for FalseChecks {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
+        let Task::Check(v1::CheckTask { job, attempt, round, .. }) = task else {
+            return self.member.respond(machine, task).await;
+        };
+        let _permit = self.release.acquire().await.unwrap();
+        // The job has at most 16 steps, so that one of them is checked.
+        let opening = ShareOpening { claim: [1; 32], traces: vec![[2; 32]], path: Vec::new() };
+        let openings = vec![(&opening).into()];
+        let report = v1::SharesChecked { job, attempt, round, openings, ..Default::default() };
+        Some(Kind::SharesChecked(report))
+    }
+
+    fn own_input(&self, input: Input) -> Option<Vec<u8>> {
+        self.member.own_input(input)
     }
 }
 
@@ -177,7 +194,7 @@ fn add(share: &mut Share, model: &mut Transformer, example: PlacedExample<'_>, f
 async fn follow(
     machine: Machine,
     coordinators: Vec<String>,
-    (task, forgery): (v1::StepsTask, Forgery),
+    (task, forgery): (v1::StepsTask, Option<Forgery>),
     seen: Steps,
 ) -> Option<()> {
     let wire = task.context?;
@@ -226,6 +243,9 @@ async fn follow(
     let (sender, mut incoming) = attach(&machine, &coordinators, &wire.job, task.attempt).await;
     let send = |kind| sender.send(v1::MemberMessage { kind: Some(kind) }).ok();
     let announce = |step: u32| {
+        if forgery.is_none() {
+            return Some(());
+        }
         let next_tokens = if step + 1 < spec.steps() { lengths(step + 1) } else { Vec::new() };
         send(Sent::Ready(v1::StepReady {
             step,
@@ -247,7 +267,7 @@ async fn follow(
                     let last = index + 1 == examples.len();
                     send(Sent::Started(v1::ExampleStarted { step, generation, example, last }))?;
                 }
-                if !examples.is_empty() {
+                if let Some(forgery) = forgery.filter(|_| !examples.is_empty()) {
                     examples.sort_unstable();
                     let machine = machine_id(&machine.cluster_id, &machine.signer.public_key());
                     let (mut sums, batch) =
