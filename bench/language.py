@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Benchmarks language model training on a cluster whose workers each have half a core and a 50 Mbit/s link.
 
-    python3 bench/language.py BINARY [STEPS]
+    python3 bench/language.py BINARY [STEPS [ROUNDS]]
 
-The story model trains for STEPS steps on one worker and then on three, with the number of rounds that `train` chooses. A job of 102
+The story model trains for STEPS steps on one worker and then on three, in ROUNDS rounds or as many as `train` chooses. A job of 102
 short segments then measures the cost of verification. Finally, the script measures the time from `train` to the first step with
 SmolLM2-135M-Instruct, which is downloaded to the user's cache beforehand. The last line of output is a JSON object.
 """
@@ -166,9 +166,10 @@ class SlowCluster:
 
 def main() -> None:
     steps = int(sys.argv[2]) if len(sys.argv) > 2 else 1800
+    rounds = f"--rounds {int(sys.argv[3])}" if len(sys.argv) > 3 else ""
     with tempfile.TemporaryDirectory() as home:
         cluster = SlowCluster(sys.argv[1], home)
-        one, three = (cluster.train(f"--steps {steps} --machines {machines}") for machines in (1, 3))
+        one, three = (cluster.train(f"--steps {steps} --machines {machines} {rounds}") for machines in (1, 3))
         many = cluster.train(f"--steps {102 * 20} --machines 3 --rounds 34")
         first_step_s = cluster.seconds_to_first_step()
         cluster.stop()
