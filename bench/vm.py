@@ -159,7 +159,7 @@ def agree(runners: list[str], cases: list[list[str]], work: Path) -> bool:
         *([wasm, name, "1"] for name in INTERPRETED | HOST_CALLS),
         [build("deploy/examples/pi.c", work / "pi.wasm", WASI), "100000"],
         [build(MATMUL, work / "matmul.wasm", WASI), "300"],
-        [build("worker/vm/tests/programs/products.c", work / "products.wasm", WASI)],
+        [build("compute/vm/tests/programs/products.c", work / "products.wasm", WASI)],
     ]
     same = 0
     for case in cases:

@@ -55,7 +55,7 @@ def philox(seed: bytes) -> Iterator[int]:
 
 
 def example_order(seed: int, count: int) -> Iterator[int]:
-    """Yields the examples in the order of a seeded job (worker/language/src/rounds/run.rs). The first loss confirms the order."""
+    """Yields the examples in the order of a seeded job (compute/language/src/rounds/run.rs). The first loss confirms the order."""
     root = hashlib.sha256(b"MatrixAI/PoT/language/v1" + bytes(32) + seed.to_bytes(8, "little")).digest()
     for epoch in itertools.count():
         numbers, order = philox(hashlib.sha256(root + epoch.to_bytes(8, "little") + b"pass").digest()), list(range(count))

@@ -241,31 +241,22 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
     }
 }
 
-/// The packages, besides the kernels, whose results other machines must reproduce bit for bit.
-const DETERMINISTIC: [&str; 11] = [
-    "proto/gradients",
-    "worker/answers",
-    "worker/devices",
-    "worker/inference",
-    "worker/language",
-    "worker/model",
-    "worker/proof",
-    "worker/referee",
-    "worker/rewards",
-    "worker/training",
-    "worker/vm",
-];
-
-/// Clippy reads only the configuration nearest to a package, so each of them links to the kernels'.
+/// Other machines must reproduce the results of these packages bit for bit. Clippy reads only the
+/// configuration nearest to a package, which must therefore be the kernels' or a link to it.
 #[test]
 fn the_deterministic_packages_ban_platform_dependent_float_functions() {
     let bans = fs::read_to_string(root().join("kernels/clippy.toml")).unwrap();
     for function in ["f32::exp", "f64::exp", "f32::ln", "f32::tanh", "f32::powi", "f64::sin_cos"] {
         assert!(bans.contains(&format!("path = \"{function}\"")), "{function} is not banned");
     }
-    for package in DETERMINISTIC {
-        let own = fs::read_to_string(root().join(package).join("clippy.toml"));
-        assert!(own.is_ok_and(|own| own == bans), "{package} must link to kernels/clippy.toml");
+    let mut packages = members(&metadata());
+    packages.retain(|package| package.starts_with("compute") || package.ends_with("gradients"));
+    assert!(packages.len() >= 11, "{packages:?}");
+    for package in packages {
+        let nearest = package.ancestors().find_map(|directory| {
+            fs::read_to_string(root().join(directory).join("clippy.toml")).ok()
+        });
+        assert!(nearest.as_ref() == Some(&bans), "{package:?} must use kernels/clippy.toml");
     }
 }
 
@@ -316,6 +307,7 @@ const CIRCLES: [(&str, usize); 14] = [
     ("cli/src", 3),
     ("cli/client/src", 5),
     ("cli/tables/src", 6),
+    ("compute/answers/src", 3),
     ("consensus/src", 6),
     ("coordinator/src", 2),
     ("coordinator/state/src", 4),
@@ -324,7 +316,6 @@ const CIRCLES: [(&str, usize); 14] = [
     ("proto/gradients/src", 2),
     ("proto/protocol/src", 3),
     ("worker/src", 4),
-    ("worker/answers/src", 3),
     ("worker/container/src", 22),
 ];
 
