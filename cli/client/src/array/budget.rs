@@ -4,7 +4,7 @@
 use super::offers::{self, IMAGE_HINT, RENTAL_S_MIN};
 use crate::{
     Client, Error, Result, ask,
-    market::{Offers, Unmet, first_unmet},
+    market::{OfferedMachine, Offers, Unmet, first_unmet},
     money::units,
 };
 use matrixai_proto::v1;
@@ -95,6 +95,11 @@ pub(super) async fn fit_order_to_budget(
     }
     // A machine may have become free since the first search, so only another one can blame the budget.
     let found = offers::search(client, buyer, order, &[&order.query]).await?;
+    let cheapest = found.machines.iter().map(OfferedMachine::price).min();
+    if max_price == offers::price_limit(order) && cheapest.is_some_and(|price| price > max_price) {
+        // The user's own price limit excludes every machine, so a larger budget would not help.
+        return Ok(Err(MarketShortage::UnmetCondition { condition: limit, is_first: false }));
+    }
     Ok(fit(order, found, per_machine, max_price))
 }
 
@@ -191,7 +196,6 @@ fn terms(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::market::OfferedMachine;
 
     fn offer(price: u128, duration_min_s: u64, duration_max_s: u64) -> v1::Offer {
         v1::Offer {
