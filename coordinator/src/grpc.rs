@@ -53,14 +53,14 @@ use matrixai_proto::{
     },
 };
 use matrixai_streams::Relay;
-use matrixai_transport::{ConnectionSlots, Incoming};
+use matrixai_transport::{ConnectionSlots, Incoming, serve_grpc};
 pub(crate) use routes::Routes;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::net::TcpListener;
-use tonic::transport::Server;
+use tonic::{codegen::Service, transport::Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 /// The maximum size of a client request, in bytes. A genesis is at most 64 KiB, and a worker's
@@ -147,12 +147,12 @@ pub(crate) async fn serve(
         shared.config().listen.connections_per_address,
     );
     let incoming = Incoming::new(listener, shared.certificates().cloned(), slots);
-    Server::builder()
+    let server = Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .serve_with_incoming_shutdown(routes, incoming, async move { stop.stopping().await })
-        .await?;
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT));
+    let handler = Arc::new(move |request| Service::call(&mut routes.clone(), request));
+    serve_grpc(server, handler, incoming, Box::pin(async move { stop.stopping().await })).await?;
     Ok(())
 }
 
