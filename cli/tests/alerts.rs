@@ -55,7 +55,7 @@ fn a_balance_that_changes_in_memory_fires_the_alerts_about_the_ledger() {
     if prometheus::is_missing() {
         return;
     }
-    let cluster = Cluster::bootstrap();
+    let cluster = Cluster::builder().replicated().measuring().start();
     let (payer, payee) = (Person::new(&cluster, "payer"), Person::new(&cluster, "payee"));
     let pay = |amount| payer.stdout_of(&format!("account transfer {}", payee.account), amount);
     payer.stdout_of("faucet 100", "");
@@ -80,7 +80,7 @@ fn a_missing_coordinator_lags_and_a_slow_disk_is_reported() {
     if prometheus::is_missing() {
         return;
     }
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().replicated().measuring().start();
     let (prometheus, runtime) = (Prometheus::of(&cluster), Runtime::new().unwrap());
     let (leader, to) =
         (cluster.leader(), hex::decode(Person::new(&cluster, "payee").account).unwrap());
@@ -118,7 +118,7 @@ fn a_hot_worker_is_reported() {
     if prometheus::is_missing() || needs::lacks_containers(&[]) {
         return;
     }
-    let cluster = Cluster::bootstrap_without_measuring();
+    let cluster = Cluster::start();
     let (me, join) = (Person::new(&cluster, "me"), cluster.addresses().join(","));
     // This directory is a mock of a CPU's sensor, which virtual machines lack.
     me.write("class/hwmon/hwmon0/name", "coretemp");

@@ -65,7 +65,7 @@ pub(crate) fn state(cluster: &Cluster, job: &str) -> Value {
 
 #[test]
 fn programs_run_where_their_account_has_machines() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = own_workers(&mut cluster, 2);
 
     // Every task is listed in order, with its own exit status and output.
@@ -321,7 +321,7 @@ fn programs_run_where_their_account_has_machines() {
 /// the work immediately.
 #[test]
 fn an_owner_can_pause_a_machine() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 1);
     let data = cluster.home.path().join("worker-1/data").display().to_string();
     // The worker reports that it is ready before it is enrolled.
@@ -373,7 +373,7 @@ fn an_owner_can_pause_a_machine() {
 /// never if one of them fails. Tasks and jobs can also be added later.
 #[test]
 fn jobs_wait_for_their_dependencies() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 1);
     let pipeline = include_str!("../../deploy/examples/pipeline.toml");
     fs::write(cluster.home.path().join("pipeline.toml"), pipeline).unwrap();
@@ -509,7 +509,7 @@ fn jobs_wait_for_their_dependencies() {
 fn machines_that_fail_every_task_are_at_fault() {
     // Each is tried three times, and sixteen failures in a row are enough.
     const WORKERS: usize = 6;
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, WORKERS);
     for number in 1..=WORKERS {
         let programs = cluster.home.path().join(format!("worker-{number}/data/programs"));

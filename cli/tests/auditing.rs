@@ -16,7 +16,7 @@ fn index(cluster: &Cluster) -> u64 {
 
 #[test]
 fn a_rollback_to_an_older_log_is_proven() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     let home = cluster.home.path().to_owned();
     let keeping = |verb: &[&'static str]| [verb, &["--acknowledgements", "kept.jsonl"]].concat();
     let folders =

@@ -74,7 +74,7 @@ fn writers_that_sign_false_roots_fire_alerts() {
     if prometheus::is_missing() {
         return;
     }
-    let (mut cluster, runtime) = (Cluster::bootstrap(), Runtime::new().unwrap());
+    let (mut cluster, runtime) = (Cluster::builder().measuring().start(), Runtime::new().unwrap());
     let (home, id) = (cluster.home.path().to_owned(), cluster.id());
     let leader = runtime.block_on(async { lazy_channel(&cluster.addresses()[cluster.leader()]) });
     let forger = interposer::serve(&runtime, "127.0.0.1:0", move |path, mut requests| {
@@ -96,7 +96,7 @@ fn writers_that_sign_false_roots_fire_alerts() {
 
 #[test]
 fn workers_write_the_block_that_holds_a_receipt() {
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().replicated().measuring().start();
     cluster.add_workers(&["0.25", "0.25"]);
     let home = cluster.home.path().to_owned();
     let read =
@@ -175,7 +175,7 @@ fn blocks_pay_and_survive_crashes_and_a_membership_change() {
         "--block-epochs",
         "1",
     ];
-    let mut cluster = Cluster::bootstrap_with(&economy);
+    let mut cluster = Cluster::builder().replicated().measuring().flags(&economy).start();
     cluster.add_workers(&["0.25", "0.25"]);
     cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
     let (leader, before) = (cluster.leader(), newest_written(&cluster));

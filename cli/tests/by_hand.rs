@@ -7,7 +7,7 @@ use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
 #[test]
 fn manual_setup_runs_a_job_and_reports_refusals() {
-    let mut cluster = Cluster::bootstrap_with_tls();
+    let mut cluster = Cluster::builder().replicated().tls().measuring().start();
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     let job = cluster.submit(3, 60, 3);
     let id = hex::encode(&job);

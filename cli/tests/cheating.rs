@@ -171,7 +171,7 @@ impl Behaviour for Driller {
 
 #[test]
 fn cheats_are_identified_and_honest_machines_stay() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (liar, _) = enrol(&runtime, &cluster, Liar { model: Vec::new() });
@@ -266,7 +266,7 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
 #[test]
 fn colluders_cannot_choose_their_units() {
     const UNITS: usize = 56;
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     cluster.add_workers(&["0.2", "0.2", "0.2"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let _others = [Strategy::Claimer, Strategy::Claimer]
@@ -342,7 +342,7 @@ fn colluders_cannot_choose_their_units() {
 /// against it, and the other trains alone and has its model replayed.
 #[test]
 fn fabricated_models_are_not_paid() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     cluster.add_workers(&["0.3"; 4]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let trainings = Trainings::new(&cluster);

@@ -35,7 +35,7 @@ fn holder(cluster: &Cluster, status: &Value) -> usize {
 
 #[test]
 fn a_program_resumes_from_its_checkpoint() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 2);
 
     // The task resumes on another machine. The checkpoint includes neither the link nor the
@@ -67,7 +67,7 @@ fn a_program_resumes_from_its_checkpoint() {
 
 #[test]
 fn a_last_moment_checkpoint_is_saved() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 2);
     let saves = "trap 'echo 8 > sub/step; touch $MATRIXAI_CHECKPOINT.whole; exit 0' TERM; while \
                  :; do sleep 0.1; done";
@@ -83,7 +83,7 @@ fn a_last_moment_checkpoint_is_saved() {
 
 #[test]
 fn a_gang_resumes_together() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 3);
     let gang = ["--gang", "--tasks", "2", "--per-machine", "1", "--away", "0"];
     let job = run(&cluster, &gang, "exec sleep 86396").unwrap()["job"].clone();

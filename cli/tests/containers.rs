@@ -26,7 +26,7 @@ fn an_image_runs_with_the_directory_and_returns_its_outputs() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     let config = json!({ "Env": ["PATH=/bin", "WHO=image"], "WorkingDir": "/srv", "Entrypoint": ["sh", "-c"], "Cmd": ["echo its own"], "User": "1234" });
@@ -129,7 +129,7 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     if needs::lacks_containers(&["podman", "runc"]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (me, podman) =
         (Person::new(&cluster, "me"), Podman::start(&cluster.home.path().join("podman")));
     // Without the internet, since probing that would have Podman add a bridge to the machine's own
@@ -191,7 +191,7 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     if needs::lacks_containers(&["docker-registry", "skopeo"]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));
     let (registry, archive) =
         (Registry::start(cluster.home.path()), cluster.home.path().join("box.tar"));
@@ -242,7 +242,7 @@ fn an_environment_is_built_once_and_without_secrets() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let mut me = Person::new(&cluster, "me");
     let data = me.add_worker(&mut cluster, "programs = 'owner'\ncores = 2\n");
     assert!(me.command("python3").args(["-c", PACKAGE]).status().unwrap().success());
@@ -304,7 +304,7 @@ fn a_budget_rents_by_the_second_and_renter_data_is_removed() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().measuring().start();
     let (seller, mut buyer) = (Person::new(&cluster, "seller"), Person::new(&cluster, "buyer"));
     let (crun, broken) = breakable_crun(&seller);
     let settings =
@@ -361,7 +361,7 @@ fn only_working_capabilities_are_advertised() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     let (crun, broken) = breakable_crun(&me);
     // The device file of this mock GPU does not exist.

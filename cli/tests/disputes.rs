@@ -11,6 +11,7 @@ use crate::{
     cheating::status,
     harness::{
         Cluster,
+        builder::ClusterBuilder,
         machine::{Behaviour, Machine},
         minor, needs,
         person::Person,
@@ -49,7 +50,11 @@ struct Market {
 
 impl Market {
     fn new(limits: &[&str], requests: usize) -> Self {
-        let mut cluster = add_buyer(Cluster::bootstrap_with_locked_pay());
+        Self::on(Cluster::builder(), limits, requests)
+    }
+
+    fn on(builder: ClusterBuilder, limits: &[&str], requests: usize) -> Self {
+        let mut cluster = add_buyer(builder.dispute_s(3600).start());
         cluster.add_workers(limits);
         furnish(&cluster, requests);
         fs::write(
@@ -283,7 +288,7 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_answers_stages_or_tasks() 
 
 #[test]
 fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
-    let mut market = Market::new(&["0.3"; 4], 2);
+    let mut market = Market::on(Cluster::builder().replicated(), &["0.3"; 4], 2);
     market.script(1, Forger::of_round(0));
     let rejected = market.train_table(1, 0);
     assert_eq!(rejected.closed, "proof_rejected", "{}", rejected.reason);

@@ -175,7 +175,7 @@ fn use_every_part(me: &mut Person, cluster: &Cluster, mark: &str, trust: &str) {
 
 #[test]
 fn no_coordinator_has_a_trace_of_an_encrypted_job_on_its_disk_or_in_its_memory() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     let mut me = Person::new(&cluster, "me");
     add_machine(&me, &mut cluster, "", OWN);
     use_every_part(&mut me, &cluster, "HiddenMarker", "--trust self ");
@@ -202,7 +202,7 @@ fn no_coordinator_has_a_trace_of_an_encrypted_job_on_its_disk_or_in_its_memory()
 
 #[test]
 fn the_key_reaches_later_machines_readers_and_a_rotated_key() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (me, reader) = (Person::new(&cluster, "me"), Person::new(&cluster, "reader"));
     assert!(
         me.run("run --trust self -- true", "")
@@ -238,7 +238,7 @@ fn the_key_reaches_later_machines_readers_and_a_rotated_key() {
 
 #[test]
 fn a_recurring_job_asks_for_the_key_of_a_later_machine_and_passes_it_to_its_runs() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     add_machine(&me, &mut cluster, "", OWN);
     me.write("job.toml", "name = 'r'\ncommand = ['true']\ntrust = ['self']\nevery = '* * * * *'\n[resources]\nlate = 1\n");
@@ -263,7 +263,7 @@ fn a_recurring_job_asks_for_the_key_of_a_later_machine_and_passes_it_to_its_runs
 
 #[test]
 fn only_trusted_owners_run_and_verify_an_encrypted_job() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let [buyer, first, second, stranger] =
         ["buyer", "first", "second", "stranger"].map(|name| Person::new(&cluster, name));
     let sellers = [(&first, "0.5"), (&second, "0.5"), (&stranger, "0.01")];
@@ -319,7 +319,7 @@ fn the_machines_of_an_encrypted_gang_connect_and_the_pages_of_open_decrypt() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     (0..2).for_each(|_| add_machine(&me, &mut cluster, "", OWN));
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));

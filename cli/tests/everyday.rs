@@ -53,7 +53,7 @@ fn error_of(output: &Output) -> Value {
 
 #[test]
 fn everyday_commands_behave_as_expected() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = own_workers(&mut cluster, 1);
 
     remote_programs_behave_like_local_ones(&cluster);

@@ -58,7 +58,7 @@ fn a_private_network_connects_the_gang_and_nothing_else() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     for _ in 0..2 {
         me.add_worker(&mut cluster, "programs = 'owner'\ncores = 2\n");

@@ -23,7 +23,7 @@ fn a_container_is_sandboxed_and_its_worker_survives() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     let cdi = cluster.home.path().join("cdi");
     let card = |name: &str, host: &str| json!({ "name": name, "containerEdits": { "deviceNodes": [{ "path": format!("/dev/mock{name}"), "hostPath": host }] } });
@@ -106,7 +106,7 @@ fn no_layer_supplies_a_mount_point() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     // The images' symbolic links point to this world-writable host directory.
     let decoy = tempfile::tempdir().unwrap();

@@ -172,7 +172,7 @@ fn an_invitation_does_not_bypass_the_approval_threshold() {
 
 #[test]
 fn a_cluster_that_was_founded_by_hand_issues_tokens_once_it_has_the_ca_key() {
-    let mut cluster = Cluster::bootstrap_with_tls_without_measuring();
+    let mut cluster = Cluster::builder().replicated().tls().start();
     let home = cluster.home.path().to_owned();
     let certs = home.join("coordinator-1/data/certs");
     fs::create_dir(&certs).unwrap();

@@ -55,7 +55,7 @@ fn ledger(cluster: &Cluster) -> Value {
 
 #[test]
 fn the_leader_the_worker_and_then_all_are_killed() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     cluster.add_workers(&["0.6", "0.4", "0.3"]);
 
     // Kill the leader in the middle of a training round.

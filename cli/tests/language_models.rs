@@ -42,7 +42,7 @@ pub(crate) fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String
 
 /// Starts a cluster without workers, and a buyer with money, examples and a job file.
 pub(crate) fn with_buyer() -> Cluster {
-    add_buyer(Cluster::bootstrap_without_measuring())
+    add_buyer(Cluster::start())
 }
 
 pub(crate) fn add_buyer(cluster: Cluster) -> Cluster {
@@ -60,7 +60,7 @@ pub(crate) fn add_buyer(cluster: Cluster) -> Cluster {
 
 #[test]
 fn rented_machines_train_a_counting_model_and_an_adapter() {
-    let mut cluster = with_buyer();
+    let mut cluster = add_buyer(Cluster::start_replicated());
     let home = cluster.home.path().to_owned();
     let (code, message) = buyer(&cluster, "job plan job.toml").unwrap_err();
     assert!(code == 1 && message.contains("has 0 measured machines"), "{message}");

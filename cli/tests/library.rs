@@ -14,7 +14,7 @@ use tokio::{runtime::Runtime, time::timeout};
 
 #[test]
 fn the_library_submits_follows_and_reads_an_array_job() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 1);
     let (addresses, key_file) = (cluster.addresses(), cluster.home.path().join(KEY));
     let scenario = async {

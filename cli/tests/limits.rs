@@ -13,7 +13,7 @@ const TASKS_PER_ROUND: usize = 28;
 
 #[test]
 fn shares_follow_a_machine_that_becomes_slower() {
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().measuring().start();
     cluster.add_workers(&["0.6", "0.3", "0.3"]);
     // This is long compared with the bursts in which a throttled worker computes at full speed.
     let standing = [

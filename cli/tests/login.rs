@@ -19,7 +19,7 @@ fn fingerprint(cluster: &Cluster) -> String {
 
 #[test]
 fn one_line_stores_a_cluster_that_later_commands_use() {
-    let mut cluster = Cluster::bootstrap_with_tls();
+    let mut cluster = Cluster::builder().replicated().tls().measuring().start();
     let (user, named) =
         (Person::newcomer(cluster.home.path(), "newcomer"), (cluster.leader() + 1) % 3);
     let address = cluster.addresses()[named].clone();
@@ -60,7 +60,7 @@ fn one_line_stores_a_cluster_that_later_commands_use() {
 
 #[test]
 fn a_key_in_the_current_directory_is_adopted_and_takes_precedence() {
-    let cluster = Cluster::bootstrap_with_tls();
+    let cluster = Cluster::builder().tls().measuring().start();
     let user = Person::newcomer(cluster.home.path(), "newcomer");
     let own = user.json("account key", "")["key"].clone();
     let line = format!("{}#{}", cluster.addresses().join(","), fingerprint(&cluster));
@@ -127,7 +127,7 @@ fn a_worker_joins_with_a_context_or_the_login_line() {
 #[test]
 fn a_wrong_address_or_context_is_explained() {
     let cluster = Founded::first(&["--new-cluster", "1"]).complete();
-    let plaintext = Cluster::bootstrap_without_measuring();
+    let plaintext = Cluster::start();
     let [grpc, web] = ["grpc", "web"].map(|server| cluster.coordinators[0].text(server));
     let (plain_web, ca) = (plaintext.coordinators[0].text("web"), cluster.ca());
     let user = Person::newcomer(cluster.home.path(), "user");

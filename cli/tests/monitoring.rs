@@ -106,7 +106,7 @@ fn jobs_are_traced_through_all_processes_and_counted_once() {
         "[telemetry]\notlp_endpoint = '{}'\notlp_ca = {:?}\n",
         collector.endpoint, collector.ca
     );
-    let mut cluster = Cluster::bootstrap_without_measuring_with(&settings);
+    let mut cluster = Cluster::builder().replicated().config(&settings).start();
     cluster.leader();
     all_report(&cluster, "matrixai_jobs{state=\"settled\"}", 0.0);
     let owners = ["ada", "bob", "cleo"];

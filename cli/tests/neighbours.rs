@@ -8,7 +8,7 @@ use crate::{
 
 #[test]
 fn a_task_that_hangs_costs_the_others_nothing() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 2);
     let done = |job: &str, tasks: u64| {
         let job = job.to_owned();
@@ -42,7 +42,7 @@ fn a_task_that_hangs_costs_the_others_nothing() {
 
 #[test]
 fn a_machine_that_lacks_the_program_costs_nothing() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 2);
 
     // The second machine lacks the program. No task fails because of that, and the job's

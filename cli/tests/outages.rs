@@ -76,7 +76,7 @@ impl Proxy {
 
 #[test]
 fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     let mut person = Person::new(&cluster, "ada");
     let proxies = || cluster.addresses().into_iter().map(Proxy::to).collect::<Vec<_>>();
     let (of_client, of_worker) = (proxies(), proxies());
@@ -126,7 +126,7 @@ fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
 
 #[test]
 fn a_task_starts_once_although_its_machine_was_declared_lost() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 2);
     let signals = tempfile::tempdir().unwrap();
     fs::set_permissions(signals.path(), fs::Permissions::from_mode(0o777)).unwrap();

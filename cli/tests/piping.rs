@@ -27,7 +27,7 @@ fn shell(me: &Person, script: &str) -> (String, String) {
 
 #[test]
 fn input_links_and_empty_folders_travel() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     let mut me = Person::new(&cluster, "me");
     // The client knows one follower, and the worker has its session with the other.
     let (leader, addresses) = (cluster.leader(), cluster.addresses());

@@ -13,7 +13,7 @@ const RENT: i128 = 2_000_000;
 
 #[test]
 fn three_owners_earn_through_one_pool() {
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().measuring().start();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     run(&cluster, OPERATOR, "account new");
     run(&cluster, BUYER, "account new");

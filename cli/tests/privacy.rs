@@ -14,7 +14,7 @@ const SECRET: &str = "hf_0123456789";
 
 #[test]
 fn another_account_sees_nothing_until_it_is_invited() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     // The first of two machines returns a failing task, and reports the reason to the ledger.
     let data = [(); 2].map(|()| me.add_worker(&mut cluster, "programs = 'owner'\n"));

@@ -84,7 +84,7 @@ impl Behaviour for Forger {
 
 #[test]
 fn a_projects_program_is_drilled_for_its_money() {
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().measuring().start();
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     cluster.run(&["account", "new", "--key", PROJECT]);
     cluster.run(&["faucet", "100", "--key", PROJECT]);

@@ -27,7 +27,7 @@ const GRACE_MS: u64 = 60_000;
 
 #[test]
 fn every_end_happens_with_real_workers() {
-    let mut cluster = Cluster::bootstrap_with_dispute_period(&DISPUTE_S.to_string());
+    let mut cluster = Cluster::builder().measuring().dispute_s(DISPUTE_S).start();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     for key in [BUYER, RIVAL] {
         cluster.run(&["account", "new", "--key", key]);

@@ -22,7 +22,7 @@ fn machine(owner: &Person) -> Value {
 
 #[test]
 fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
-    let cluster = Cluster::bootstrap_without_measuring();
+    let cluster = Cluster::start();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     let (folder, addresses) = (cluster.home.path().join("laptop"), cluster.addresses());
     let args =
@@ -61,7 +61,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let cluster = Cluster::bootstrap();
+    let cluster = Cluster::builder().measuring().start();
     let (mut me, buyer) = (Person::new(&cluster, "me"), Person::new(&cluster, "buyer"));
     let home = me.directory.display().to_string();
     me.env.extend(

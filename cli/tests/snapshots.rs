@@ -110,10 +110,10 @@ fn files(folder: &Path, ending: &str) -> Vec<(PathBuf, u64)> {
 #[test]
 fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
     let width = Arc::new(Throttle::default());
-    let mut cluster =
-        Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| {
-            proxy(address, &width)
-        });
+    let mut cluster = Cluster::builder()
+        .replicated()
+        .config("[snapshots]\ntail_entries = 10\n")
+        .start_behind(|address| proxy(address, &width));
     let away = (cluster.leader() + 1) % 3;
     let others: Vec<usize> = (0..3).filter(|place| *place != away).collect();
     let folder = |place: usize| cluster.home.path().join(format!("coordinator-{}", place + 1));

@@ -97,7 +97,7 @@ fn commands_and_ports_reach_a_container_with_exactly_its_rights() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));
     me.add_worker(&mut cluster, OWN);
     let job = start_box(&cluster, &me);
@@ -145,7 +145,7 @@ fn openssh_copies_files_and_checks_the_host_key_over_tls() {
     if needs::lacks_containers(&["ssh", "scp", "sftp"]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_with_tls_without_measuring();
+    let mut cluster = Cluster::builder().tls().start();
     let mut me = Person::new(&cluster, "me");
     let authority = cluster.home.path().join("certs/ca.pem").display().to_string();
     let (join, key) = (cluster.addresses().join(","), me.key.display().to_string());
@@ -200,7 +200,7 @@ fn a_workspace_has_one_home_directory_with_the_images_files() {
     if needs::lacks_containers(&["ssh", "scp"]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     let layer = [
@@ -228,7 +228,7 @@ fn an_earlier_section_of_the_users_config_forwards_neither_agent_nor_display() {
     if needs::program("ssh").is_none() {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let mut me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     me.stdout_of("run -d --name box -- sleep 600", "");
@@ -280,7 +280,7 @@ fn an_earlier_section_of_the_users_config_forwards_neither_agent_nor_display() {
 
 #[test]
 fn a_shell_survives_the_loss_of_its_link_and_of_the_leader_but_not_of_its_worker() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start_replicated();
     let me = Person::new(&cluster, "me");
     let log = me.add_worker(&mut cluster, OWN).with_file_name("log.txt");
     me.stdout_of("run -d --name plain -- sleep 600", "");
@@ -306,7 +306,7 @@ fn run_forwards_a_port_while_its_task_runs() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));

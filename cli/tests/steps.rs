@@ -33,7 +33,7 @@ fn trained_here(cluster: &Cluster, steps: u32) -> Vec<u8> {
 
 #[test]
 fn one_two_and_five_unlike_machines_train_the_same_weights() {
-    let mut cluster = with_buyer();
+    let mut cluster = add_buyer(Cluster::start_replicated());
     cluster.add_workers(&["0.4", "0.3", "0.3", "0.2", "0.2"]);
     let expected = trained_here(&cluster, 40);
     for machines in [1, 2, 5] {
@@ -74,7 +74,7 @@ fn two_machines_of_one_owner_share_a_training() {
 
 #[test]
 fn an_adapter_of_an_uploaded_gguf_file_is_trained_over_tls() {
-    let mut cluster = add_buyer(Cluster::bootstrap_with_tls_without_measuring());
+    let mut cluster = add_buyer(Cluster::builder().tls().start());
     cluster.add_workers(&["0.3"; 2]);
     let home = cluster.home.path();
     let size = ModelSizeOptions { layers: Some(1), width: Some(64), heads: None, inner: Some(128) };
@@ -126,7 +126,7 @@ pub(crate) fn submit_with_spare(cluster: &Cluster, train: &str, worker: usize) -
 #[test]
 fn the_weights_survive_the_loss_of_a_machine_and_of_the_aggregator() {
     const STEPS: u32 = 2_500;
-    let mut cluster = with_buyer();
+    let mut cluster = add_buyer(Cluster::start_replicated());
     cluster.add_workers(&["0.3"; 4]);
     let train = format!("{TRAIN} --steps {STEPS} --machines 3");
     let submitted = submit_with_spare(&cluster, &train, fastest_worker(&cluster));

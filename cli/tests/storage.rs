@@ -27,7 +27,7 @@ fn noise(seed: u8, bytes: usize) -> Vec<u8> {
 
 #[test]
 fn other_limits_leave_the_quota_alone_and_a_higher_price_is_announced() {
-    let cluster = Cluster::bootstrap_with(&["--no-measuring", "--storage-quota", "4MiB"]);
+    let cluster = Cluster::builder().flags(&["--storage-quota", "4MiB"]).start();
     let me = Person::new(&cluster, "me");
     let after = |words: &[&str]| {
         cluster.run(&[&["admin", "--key", "operator.key"], words].concat());
@@ -43,7 +43,7 @@ fn other_limits_leave_the_quota_alone_and_a_higher_price_is_announced() {
 
 #[test]
 fn a_deleted_job_frees_its_quota_on_every_coordinator() {
-    let mut cluster = Cluster::bootstrap_with(&["--no-measuring", "--storage-quota", "4MiB"]);
+    let mut cluster = Cluster::builder().replicated().flags(&["--storage-quota", "4MiB"]).start();
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));
     me.add_worker(&mut cluster, OWN);
     me.stdout_of(

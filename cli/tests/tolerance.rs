@@ -275,7 +275,7 @@ fn a_worker_for_its_owners_programs_demands_the_owners_signature_in_every_cluste
 
 #[test]
 fn the_owners_signature_survives_new_keys_and_appended_tasks() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let mut me = Person::newcomer(cluster.home.path(), "me");
     me.key = me.directory.join("first.key");
     me.env.push(("MATRIXAI_CLUSTER", cluster.addresses().join(",")));

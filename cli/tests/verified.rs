@@ -31,8 +31,7 @@ int main(int count, char **words) {
     return fclose(large);
 }"#;
 
-fn market() -> (Cluster, Person) {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+fn market(mut cluster: Cluster) -> (Cluster, Person) {
     cluster.add_workers(&["0.4", "0.4", "0.4"]);
     let buyer = Person::new(&cluster, "buyer");
     buyer.stdout_of("faucet 100", "");
@@ -63,7 +62,7 @@ fn paid(buyer: &Person, job: &Value) -> Vec<Value> {
 
 #[test]
 fn a_lying_machine_is_unpaid_and_an_irreproducible_program_is_paid() {
-    let (mut cluster, buyer) = market();
+    let (mut cluster, buyer) = market(Cluster::start_replicated());
     // The task's directory tells the first worker from the others.
     let script =
         |lie: &str| format!("case $PWD in */worker-1/*) echo {lie};; *) echo {{index}}.5;; esac");
@@ -101,7 +100,7 @@ fn a_lying_machine_is_unpaid_and_an_irreproducible_program_is_paid() {
 #[test]
 fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offline() {
     let Some(clang) = needs::program("clang") else { return };
-    let (mut cluster, buyer) = market();
+    let (mut cluster, buyer) = market(Cluster::start());
     compile(clang, &buyer, PROGRAM);
     buyer.write("in.txt", "file");
     buyer.write("lines.txt", "a\nb\nc\nd\n");
@@ -163,7 +162,7 @@ int main(void) {
     return puts(fgets(text, sizeof text, file)) < 0;
 }"#;
     let Some(clang) = needs::program("clang") else { return };
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let user = Person::new(&cluster, "user");
     user.add_worker(&mut cluster, "");
     compile(clang, &user, SCRATCH);
@@ -193,7 +192,7 @@ fn overstated_fuel_costs_the_deposit() {
 /// in the second only because of `falsify`.
 fn check_conviction(falsify: fn(&mut TaskRecord)) {
     let Some(clang) = needs::program("clang") else { return };
-    let (mut cluster, buyer) = market();
+    let (mut cluster, buyer) = market(Cluster::start());
     cluster.run(&["admin", "stake", "2", "--key", "operator.key"]);
     for (number, worker) in (1..).zip(&cluster.workers) {
         let key = format!("--key=trainer-{number}.key");

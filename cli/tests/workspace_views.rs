@@ -9,7 +9,7 @@ fn every_view_shows_the_save_and_a_spent_rental_is_no_failure() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (buyer, seller) = (Person::new(&cluster, "buyer"), Person::new(&cluster, "seller"));
     seller.add_worker(&mut cluster, "programs = 'renters'\n");
     cluster.measure_workers();
@@ -61,7 +61,7 @@ fn an_interactive_program_is_not_shown_as_a_workspace() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, "programs = 'owner'\n");
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));

@@ -26,7 +26,7 @@ fn a_workspace_keeps_its_directory_and_ends_when_it_is_idle_or_its_rental_is_ove
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (buyer, seller) = (Person::new(&cluster, "buyer"), Person::new(&cluster, "seller"));
     seller.add_worker(&mut cluster, "programs = 'renters'\n");
     cluster.measure_workers();
@@ -88,7 +88,7 @@ const KEEP_WRITING: &str =
 
 /// Starts a cluster in which one user has a worker and the image `box.tar`.
 fn user_with_a_worker() -> (Cluster, Person) {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, "programs = 'owner'\n[containers]\ndisk_bytes_max = 100000000\n");
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
@@ -106,7 +106,7 @@ fn a_spent_budget_saves_a_directory_that_is_never_quiet() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let (buyer, seller) = (Person::new(&cluster, "buyer"), Person::new(&cluster, "seller"));
     seller.add_worker(&mut cluster, "programs = 'renters'\n");
     cluster.measure_workers();
@@ -266,7 +266,7 @@ fn run_gives_a_terminal_to_its_command_and_ends_with_it() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, "programs = 'owner'\n");
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Cmd": ["sh"] }));
@@ -283,8 +283,7 @@ fn run_gives_a_terminal_to_its_command_and_ends_with_it() {
 
 #[test]
 fn streams_use_a_relay_that_runs_alone_and_need_none_between_neighbours() {
-    let mut cluster =
-        Cluster::bootstrap_without_measuring_with("[relay]\naccount_mbit_per_s = 0\n");
+    let mut cluster = Cluster::builder().config("[relay]\naccount_mbit_per_s = 0\n").start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, "programs = 'owner'\n");
     me.stdout_of("run -d --name plain -- sleep 600", "");

@@ -8,7 +8,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 /// requests too much reports why it is waiting.
 #[test]
 fn tasks_get_their_resources_and_return_output_files() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 1);
     let command = [
         "sh",
@@ -87,7 +87,7 @@ fn tasks_get_their_resources_and_return_output_files() {
 fn a_borrowers_temporary_files_are_private_and_removed() {
     // Here the tasks share their machines with drilling. The other tests of arrays leave that out,
     // because it takes most of their CPU time.
-    let mut cluster = Cluster::bootstrap();
+    let mut cluster = Cluster::builder().measuring().start();
     let me = own_workers(&mut cluster, 2);
     let guest = cluster.run(&["account", "new", "--key", "guest.key"])["account"]
         .as_str()
@@ -125,7 +125,7 @@ fn a_borrowers_temporary_files_are_private_and_removed() {
 /// them concurrently. Their output is saved in full.
 #[test]
 fn one_machine_runs_many_jobs_concurrently() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     workers_with(&mut cluster, 1, 6);
     // Programs run as a different user, who must be able to reach this path.
     let meeting = tempfile::tempdir().unwrap();
@@ -161,7 +161,7 @@ fn one_machine_runs_many_jobs_concurrently() {
 
 #[test]
 fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     own_workers(&mut cluster, 1);
     let greedy = ["sh", "-c", "head -c 300M /dev/zero | exec tail -c 299M > /dev/null"];
     let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);

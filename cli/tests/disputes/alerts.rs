@@ -3,7 +3,7 @@
 use super::{Market, accomplice::Forger};
 use crate::{
     harness::{
-        PROGRAM, needs,
+        Cluster, PROGRAM, needs,
         person::Person,
         prometheus::{self, Prometheus},
     },
@@ -24,7 +24,7 @@ fn a_forged_training_fires_an_alert() {
 #[test]
 fn referees_that_cannot_start_or_that_crash_fire_alerts() {
     let Some(clang) = needs::program("clang").filter(|_| !prometheus::is_missing()) else { return };
-    let mut market = Market::new(&["0.3"; 2], 2);
+    let mut market = Market::on(Cluster::builder().replicated(), &["0.3"; 2], 2);
     // A referee runs its coordinator's executable, so the coordinators get a copy that can be changed.
     let program = market.cluster.home.path().join("matrixai");
     assert!(Command::new("cp").arg(PROGRAM).arg(&program).status().unwrap().success());

@@ -272,7 +272,7 @@ fn batches_servers_and_gateways_answer_like_plain_ones_and_only_consent_convicts
 
 #[test]
 fn a_context_encrypts_every_kind_of_job_by_default() {
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let owner = Person::new(&cluster, "owner");
     super::add_machine(&owner, &mut cluster, "", super::OWN);
     let me = Person::newcomer(cluster.home.path(), "me");

@@ -63,7 +63,7 @@ impl Forger {
 #[test]
 fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     let (mut cluster, runtime, forger) =
-        (Cluster::bootstrap_without_measuring(), Runtime::new().unwrap(), Forger::default());
+        (Cluster::start(), Runtime::new().unwrap(), Forger::default());
     let (mut me, operator) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     let (upstream, front) = (cluster.addresses()[cluster.leader()].clone(), forger.clone());
     let address = serve(&runtime, "127.0.0.1:0", move |path, requests| {

@@ -13,7 +13,7 @@ use std::{
 };
 use tar::{Builder, EntryType, Header};
 
-const MISSING: &str = "tests of containers need the packages that README.md names";
+const MISSING: &str = "tests of containers need the packages that .ci/install.sh names";
 const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc mount unshare \
                        hostname df chown head tail wc tr sha256sum";
 

@@ -2,6 +2,7 @@
 //! kills them when the test ends.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
+pub mod builder;
 pub mod client;
 pub mod collector;
 pub mod founded;
@@ -56,8 +57,7 @@ pub fn minor(amount: &Value) -> i128 {
     format!("{whole}{part:0<9}").parse().unwrap()
 }
 
-/// A cluster of three coordinators and some workers, set up with the same subcommands that a user
-/// would run.
+/// A cluster of coordinators and workers, set up with the same subcommands that a user would run.
 #[derive(Debug)]
 pub struct Cluster {
     /// The path of the CA certificate, if the cluster uses TLS.
@@ -129,62 +129,6 @@ impl Cluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Bootstraps a cluster without TLS, which is allowed on loopback.
-    pub fn bootstrap() -> Self {
-        Self::started().init()
-    }
-
-    /// Bootstraps a cluster with additional flags for `cluster init`.
-    pub fn bootstrap_with(flags: &[&str]) -> Self {
-        Self::started().init_with("0", flags, str::to_owned)
-    }
-
-    /// Bootstraps a cluster in which only the test's own small work units measure machines.
-    /// Automatic measuring would run dozens of units that each take seconds on a throttled core.
-    pub fn bootstrap_without_measuring() -> Self {
-        Self::bootstrap_with(&["--no-measuring"])
-    }
-
-    /// Bootstraps a cluster that does not benchmark its machines automatically, using the given
-    /// coordinator configuration.
-    pub fn bootstrap_without_measuring_with(config: &str) -> Self {
-        Self::configured(config).init_with("0", &["--no-measuring"], str::to_owned)
-    }
-
-    /// Bootstraps a cluster in which machines' earnings stay locked for a dispute period of
-    /// `dispute_s` seconds.
-    pub fn bootstrap_with_dispute_period(dispute_s: &str) -> Self {
-        Self::started().init_with(dispute_s, &[], str::to_owned)
-    }
-
-    /// Works like [`Cluster::bootstrap_without_measuring`], but earnings stay locked for an hour.
-    pub fn bootstrap_with_locked_pay() -> Self {
-        Self::started().init_with("3600", &["--no-measuring"], str::to_owned)
-    }
-
-    fn started() -> Self {
-        let mut cluster = Self::empty();
-        let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators =
-            folders.map(|directory| Process::start(&directory, &COORDINATOR)).collect();
-        cluster
-    }
-
-    /// Bootstraps a cluster with the given configuration, in which each coordinator advertises the
-    /// proxy address that the closure returns for its real address.
-    pub fn bootstrap_behind_proxy(config: &str, proxy: impl Fn(&str) -> String) -> Self {
-        Self::configured(config).init_behind(proxy)
-    }
-
-    fn configured(config: &str) -> Self {
-        let mut cluster = Self::empty();
-        let file = cluster.configure(config);
-        let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
-        let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators = folders.map(|directory| Process::start(&directory, &args)).collect();
-        cluster
-    }
-
     /// Writes the coordinators' configuration file and returns its path. Coordinators that were
     /// created with a configuration read it at their next start.
     pub fn configure(&self, config: &str) -> PathBuf {
@@ -193,99 +137,9 @@ impl Cluster {
         file
     }
 
-    /// Bootstraps a cluster that uses TLS, with a CA and certificates created by `matrixai certs`.
-    pub fn bootstrap_with_tls() -> Self {
-        Self::started_with_tls().init()
-    }
-
-    /// Works like [`Cluster::bootstrap_without_measuring`], but the cluster uses TLS.
-    pub fn bootstrap_with_tls_without_measuring() -> Self {
-        Self::started_with_tls().init_with("0", &["--no-measuring"], str::to_owned)
-    }
-
-    fn started_with_tls() -> Self {
-        let mut cluster = Self::empty();
-        let created = cluster.run(&["certs", "ca"]);
-        let ca = cluster
-            .home
-            .path()
-            .join(created["certificate"].as_str().unwrap())
-            .to_str()
-            .unwrap()
-            .to_owned();
-        for n in 1..=3 {
-            let directory = cluster.home.path().join(format!("coordinator-{n}"));
-            let data = directory.join("data");
-            let key = cluster.run(&["coordinator", "key", "--data", data.to_str().unwrap()]);
-            let created = cluster.run(&[
-                "certs",
-                "node",
-                key["node_key"].as_str().unwrap(),
-                "--host",
-                "127.0.0.1",
-            ]);
-            let file = |description: &str| {
-                cluster
-                    .home
-                    .path()
-                    .join(created[description].as_str().unwrap())
-                    .to_str()
-                    .unwrap()
-                    .to_owned()
-            };
-            let (certificate, private) = (file("certificate"), file("key"));
-            let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
-            cluster
-                .coordinators
-                .push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
-        }
-        cluster.ca = Some(ca);
-        cluster
-    }
-
     fn empty() -> Self {
         let home = tempfile::tempdir().unwrap();
         Self { ca: None, home, coordinators: Vec::new(), workers: Vec::new() }
-    }
-
-    fn init(self) -> Self {
-        self.init_behind(str::to_owned)
-    }
-
-    fn init_behind(self, proxy: impl Fn(&str) -> String) -> Self {
-        self.init_with("0", &[], proxy)
-    }
-
-    fn init_with(self, dispute_s: &str, flags: &[&str], proxy: impl Fn(&str) -> String) -> Self {
-        let cluster = self;
-        let admin = cluster.run(&["account", "key", "--key", "operator.key"])["key"]
-            .as_str()
-            .unwrap()
-            .to_owned();
-        let nodes: Vec<String> = cluster
-            .coordinators
-            .iter()
-            .map(|c| format!("{}@{}@{}", c.text("node_key"), proxy(&c.text("grpc")), c.text("web")))
-            .collect();
-        let mut init = vec![
-            "cluster",
-            "init",
-            "--test",
-            "--beat-ms",
-            "200",
-            "--dispute-s",
-            dispute_s,
-            "--stake",
-            "0",
-            "--admin",
-            &admin,
-        ];
-        init.extend(flags);
-        for node in &nodes {
-            init.extend(["--node", node]);
-        }
-        cluster.run(&init);
-        cluster
     }
 
     pub fn addresses(&self) -> Vec<String> {

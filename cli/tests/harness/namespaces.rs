@@ -103,21 +103,12 @@ impl Cluster {
     /// without automatic measuring. Also returns the path of the CA certificate.
     pub fn bootstrap_single_at(address: &str) -> (Self, String) {
         let mut cluster = Self::empty();
-        let home = cluster.home.path().to_owned();
-        let file =
-            |made: &serde_json::Value| home.join(made.as_str().unwrap()).display().to_string();
-        let ca = file(&cluster.run(&["certs", "ca"])["certificate"]);
-        let key = cluster.run(&["coordinator", "key", "--data", "coordinator-1/data"]);
-        let made =
-            cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", address]);
-        let (certificate, private, listen) =
-            (file(&made["certificate"]), file(&made["key"]), format!("{address}:0"));
-        let args = ["coordinator", "--data", "data", "--grpc", &listen, "--web", &listen];
-        let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
-        cluster
-            .coordinators
-            .push(Process::start(&home.join("coordinator-1"), &[&args[..], &tls].concat()));
-        cluster.ca = Some(ca.clone());
-        (cluster.init_with("0", &["--no-measuring"], str::to_owned), ca)
+        let (ca, listen) = (cluster.create_ca(), format!("{address}:0"));
+        let tls = cluster.certify("coordinator-1", address);
+        let mut args = vec!["coordinator", "--data", "data", "--grpc", &listen, "--web", &listen];
+        args.extend(tls.iter().map(String::as_str));
+        let coordinator = Process::start(&cluster.home.path().join("coordinator-1"), &args);
+        cluster.coordinators.push(coordinator);
+        (Self::builder().init(cluster, str::to_owned), ca)
     }
 }

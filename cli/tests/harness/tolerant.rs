@@ -11,10 +11,10 @@ impl Cluster {
         (0..4).for_each(|_| cluster.start_coordinator(&[]));
         let second = cluster.run(&["account", "key", "--key", "second.key"]);
         let flags = format!(
-            "--no-measuring --tolerate {tolerate} --voter-notice 2s --admin-threshold 2 --admin {}",
+            "--tolerate {tolerate} --voter-notice 2s --admin-threshold 2 --admin {}",
             second["key"].as_str().unwrap()
         );
-        cluster.init_with("0", &flags.split(' ').collect::<Vec<_>>(), str::to_owned)
+        Self::builder().flags(&Vec::from_iter(flags.split(' '))).init(cluster, str::to_owned)
     }
 
     /// Starts a further coordinator with the cluster's configuration file.

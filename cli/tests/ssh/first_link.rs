@@ -38,7 +38,7 @@ async fn drop_link(requests: interposer::Requests, dropped: Arc<AtomicUsize>) ->
 
 #[test]
 fn a_command_runs_once_although_the_worker_never_accepted_its_first_link() {
-    let (mut cluster, runtime) = (Cluster::bootstrap_without_measuring(), Runtime::new().unwrap());
+    let (mut cluster, runtime) = (Cluster::start(), Runtime::new().unwrap());
     let mut me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     me.stdout_of("run -d --name plain -- sleep 600", "");

@@ -66,7 +66,7 @@ impl Drop for Server {
 
 fn start() -> Option<(Server, Cluster, Person)> {
     needs::program("weed")?;
-    let cluster = Cluster::bootstrap_without_measuring();
+    let cluster = Cluster::start();
     let (server, mut me) =
         (Server::start(&cluster.home.path().join("s3")), Person::new(&cluster, "me"));
     me.env.extend(
@@ -100,7 +100,8 @@ fn machines_transfer_directly_and_never_see_the_credentials() {
     assert!(server.curl("results/0/out/copy", &[]) == large);
     assert_eq!(server.curl("results/1/out/n%20%2B%C3%A9", &[]), b"1\n");
     assert!(me.json("storage list", "")["bytes"].as_u64() < Some(100_000));
-    for name in ["coordinator-1", "coordinator-2", "coordinator-3", "worker-1", "worker-2"] {
+    let coordinators = (1..=cluster.coordinators.len()).map(|n| format!("coordinator-{n}"));
+    for name in coordinators.chain(["worker-1", "worker-2"].map(String::from)) {
         assert_eq!(files_with(&cluster.home.path().join(name), &secret), [""; 0]);
     }
 

@@ -50,7 +50,7 @@ fn counting_proxy(target: &str, sent: &Arc<AtomicUsize>) -> String {
 #[test]
 fn the_coordinators_send_an_input_about_once() {
     const BYTES: usize = 64 << 20;
-    let (mut cluster, sent) = (Cluster::bootstrap_without_measuring(), Arc::default());
+    let (mut cluster, sent) = (Cluster::start_replicated(), Arc::default());
     let me = Person::new(&cluster, "me");
     fs::write(me.directory.join("input"), noise(4, BYTES)).unwrap();
     let join = cluster
@@ -107,11 +107,8 @@ impl Behaviour for WrongParts {
 fn six_machines_share_an_input_although_one_is_killed_and_one_sends_wrong_parts() {
     let bytes =
         std::env::var("MATRIXAI_INPUT_MIB").map_or(384, |mib| mib.parse::<usize>().unwrap()) << 20;
-    let (mut cluster, sent, lies) = (
-        Cluster::bootstrap_without_measuring(),
-        Arc::<AtomicUsize>::default(),
-        Arc::<AtomicUsize>::default(),
-    );
+    let (mut cluster, sent, lies) =
+        (Cluster::start(), Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
     let (me, input, runtime) =
         (Person::new(&cluster, "me"), noise(5, bytes), tokio::runtime::Runtime::new().unwrap());
     fs::write(me.directory.join("input"), &input).unwrap();

@@ -12,7 +12,7 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut cluster = Cluster::start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
@@ -77,8 +77,7 @@ fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
     if needs::lacks_containers(&["prometheus"]) {
         return;
     }
-    let mut cluster =
-        Cluster::bootstrap_without_measuring_with("[artifacts]\nbytes_max = 16_000_000\n");
+    let mut cluster = Cluster::builder().config("[artifacts]\nbytes_max = 16_000_000\n").start();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));

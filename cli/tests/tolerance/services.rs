@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 
 #[test]
 fn a_download_moves_on_from_a_coordinator_that_falsifies_it() {
-    let (cluster, runtime) = (Cluster::bootstrap_without_measuring(), Runtime::new().unwrap());
+    let (cluster, runtime) = (Cluster::start_replicated(), Runtime::new().unwrap());
     let (me, content) = (Person::new(&cluster, "me"), "genuine ".repeat(1_000));
     me.write("file", &content);
     let hash = me.json("artifact put file", "")["sha256"].as_str().unwrap().to_owned();
