@@ -17,6 +17,8 @@ export CC_wasm32_unknown_unknown=${CC_wasm32_unknown_unknown:-clang} CARGO_PROFI
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$work/target}
 # The source's lints forbid the unsafe code that a WebAssembly import needs.
 export RUSTFLAGS="--cap-lints warn"
+# Panic messages name source files, and must not reveal the directories of the machine that built the module.
+RUSTFLAGS+=" --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo --remap-path-prefix=$work/tree=/matrixai --remap-path-prefix=$CARGO_TARGET_DIR=/target"
 cargo build --release --target wasm32-unknown-unknown --package matrixai-rules
 cd - > /dev/null
 gzip -9 --no-name < "$CARGO_TARGET_DIR/wasm32-unknown-unknown/release/matrixai_rules.wasm" > "released/$name.wasm.gz"

@@ -157,6 +157,20 @@ pub extern "C" fn voters() -> *const u8 {
     })
 }
 
+/// Returns bytes that change whenever the coordinators, the tolerance or the provable voters do.
+/// The host only compares them. Modules before rules version 6 lack this function.
+#[unsafe(no_mangle)]
+pub extern "C" fn membership() -> *const u8 {
+    MODULE.with_borrow_mut(|module| {
+        module.query(|state, _| {
+            let nodes =
+                state.nodes().map(|row| (row.key, row.status, row.grpc.clone(), row.web.clone()));
+            let provable = state.provable_voters();
+            (nodes.collect::<Vec<_>>(), state.tolerates(), provable.keys, provable.tolerates)
+        })
+    })
+}
+
 /// Returns the owner of the public key in the input buffer as an encoded `Owner`.
 #[unsafe(no_mangle)]
 pub extern "C" fn owner() -> *const u8 {
