@@ -90,7 +90,7 @@ fn a_cluster_of_the_fourth_release_opens_and_continues() {
 fn assert_opens_intact(released: &Released) {
     let mut cluster = Cluster::released(released.archive);
     cluster.until("the former rules have ended", |cluster| {
-        cluster.attempt(&["cluster", "status"]).is_ok_and(|status| status["rules_version"] == 6)
+        cluster.attempt(&["cluster", "status"]).is_ok_and(|status| status["rules_version"] == 7)
     });
     assert_eq!(balance(&cluster, "other.key"), "12.5");
     let state = |job: &str| cluster.run(&["job", "status", job])["state"].clone();

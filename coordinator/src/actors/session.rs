@@ -348,7 +348,7 @@ impl Actor for SessionActor {
             now_ms: self.shared.ledger_ms(&state),
             silence_ms: millis(self.silence_timeout),
             takes_features: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
-            takes_disputes: !state.is_former(),
+            takes_disputes: state.rules_version() >= matrixai_state::rules::DISPUTES,
         };
         self.send(Down::Welcome(welcome), ctx);
         self.shared.live().connected(self.machine, &self.down);

@@ -28,7 +28,7 @@ pub(crate) struct Release {
 }
 
 /// All earlier releases, oldest first. Each can migrate the state of its predecessor.
-const RELEASED: [Release; 4] = [
+const RELEASED: [Release; 5] = [
     Release {
         last: 2,
         magic: b"MatrixAI/snapshot/v2\0",
@@ -48,6 +48,11 @@ const RELEASED: [Release; 4] = [
         last: 5,
         magic: b"MatrixAI/snapshot/v5\0",
         file: include_bytes!("../../rules/released/5.wasm.gz"),
+    },
+    Release {
+        last: 6,
+        magic: b"MatrixAI/snapshot/v6\0",
+        file: include_bytes!("../../rules/released/6.wasm.gz"),
     },
 ];
 

@@ -8,7 +8,7 @@
 
 use crate::part::BadPage;
 
-/// The names of the tables and other parts of the state in a snapshot of rules version 5, in order.
+/// The names of the tables and other parts of the state in a snapshot of rules version 6, in order.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -32,6 +32,16 @@ const PARTS: &[&str] = &[
     "pools", "pool_names", "pool_members", "pool_machines", "pool_affiliations", "pool_sales",
     "listings", "listings_on_sale", "listing_counts", "purchases", "royalties", "billed_tokens",
     "trainable_listings", "token_meters",
+    "verifier_queries", "dissents", "dedicated",
+    "disputes", "job_disputes", "pending_disputes", "machine_disputes", "hearings", "voting_jobs",
+    "dispute_outage", "reducers", "signed_records", "rechecks", "comparison_findings",
+    "claimed_tokens", "deliveries", "objections",
+    "tolerates", "promotions", "handover_tolerances", "observations", "kept_envelopes",
+    "envelope_uses",
+    "volumes", "volume_names", "mounts", "volume_users", "deletions", "bucket_urls", "storage_price",
+    "storage_bills",
+    "trusted_owners", "machine_keys", "account_keys", "volume_keys",
+    "dirty_volumes", "trust_terms", "next_storage_price",
 ];
 
 /// A function that converts a page of table rows from the previous release's format to the current

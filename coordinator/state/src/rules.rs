@@ -12,12 +12,15 @@
 //! | 4 | Spot checks continue while hundreds of work units are open. Machines return tasks that were dispatched but not started. Language models can be trained. Jobs can be private and run in containers. Rentals are billed by the second. Machines write blocks. |
 //! | 5 | An unreachable machine keeps its tasks for a while. A rented machine is not paid for tasks that it cannot start. GPU containers run only where the worker has tested one. Gangs can have private networks, and jobs can be interactive. Answers of language models are sampled and checked, and so are the tasks of verified programs. Machines can be sold through pools. A catalog sells models, data sets and applications. |
 //! | 6 | A job's verifiers must satisfy its verifier query. The coordinators decide disputes by computation, and a vote never burns a deposit. Aggregators sign their steps, and a cut keeps the signed segments that a member has reported. No rental of a gang that cannot connect is paid. An interactive job that rents a machine runs only there, and no task starts on the rental of a closed job. A cluster can tolerate dishonest coordinators, and every cluster signs handovers. The envelopes of open array jobs and of key changes are kept. A training can be in int8 and can recompute activations, and its memory is that of current workers. A training can have the objective DPO or GRPO, whose members are billed for the work that their shares state. Accounts have volumes, can delete a job's data and renew its bucket URLs, and pay for storage if it has a price. A training's tokens can be sharded. Array jobs and volumes can be encrypted, and the envelopes that enrol machines or name recovery keys are kept. The end of a row challenge does not resume the leases of an offline machine, and an interactive job whose seller ends the rental fails. |
+//! | 7 | Commands behave as in version 6. |
 
 pub mod switch;
 
 /// The rules version that this build applies, and with which new clusters start.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 /// The oldest rules version whose entries this build's native state machine applies.
 pub const FIRST: u32 = NEWEST;
 /// The first version with private jobs, containers and the features that workers declare for them.
 pub const PRIVATE_JOBS: u32 = 4;
+/// The first version in which the coordinators decide disputes by computation.
+pub const DISPUTES: u32 = 6;

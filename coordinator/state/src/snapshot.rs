@@ -29,8 +29,8 @@ pub const ATTACHED_BYTES_MAX: usize = 64 << 10;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The first bytes of every snapshot of this version and of the previous version.
-const MAGIC: &[u8] = b"MatrixAI/snapshot/v6\0";
-const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v5\0";
+const MAGIC: &[u8] = b"MatrixAI/snapshot/v7\0";
+const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v6\0";
 
 /// The reason that a sequence of chunks is not a valid snapshot of the state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -298,7 +298,7 @@ fn dispute_rows_keep_their_bytes() {
          m1: play dispute=last => done
          n1: judge dispute=last wrong=challenger => done",
     );
-    world.begin_rules();
+    world.keep_votes_in_open_jobs();
     let tables = "disputes job_disputes pending_disputes machine_disputes hearings voting_jobs dispute_outage";
     let mut now = String::new();
     for (name, hash) in world.state.part_hashes() {

@@ -38,9 +38,14 @@ impl State {
     }
 
     /// Switches from the previous rules to this build's, before the entry at `index` is applied.
-    /// The jobs that are running keep their votes.
     pub fn begin_rules(&mut self, index: u64) {
         self.head.switch_rules(NEWEST, index);
+    }
+
+    /// Makes votes decide all disagreements in the jobs that are open. The module of rules version
+    /// 6 does this when it takes over from version 5, and such jobs can still be open under these
+    /// rules. Tests call this function to reach that state.
+    pub fn keep_votes_in_open_jobs(&mut self) {
         let trainings = self.jobs().filter(|row| !row.state.closed()).map(|row| row.id);
         let arrays = self.arrays.rows().iter().map(|(job, _)| *job);
         let is_open = |job: &JobId| {

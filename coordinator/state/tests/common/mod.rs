@@ -340,6 +340,15 @@ impl World {
         self.naive.begin_rules(index);
     }
 
+    /// Marks the open jobs on all replicas as an upgrade from rules without disputes does. The log
+    /// does not record this, so [`Self::finish`] cannot replay it.
+    pub fn keep_votes_in_open_jobs(&mut self) {
+        self.state.keep_votes_in_open_jobs();
+        self.twin.keep_votes_in_open_jobs();
+        #[cfg(feature = "measure")]
+        self.naive.keep_votes_in_open_jobs();
+    }
+
     /// Applies an entry without envelopes, so that time passes.
     pub fn tick(&mut self) {
         self.apply(Vec::new());

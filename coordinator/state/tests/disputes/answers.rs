@@ -202,9 +202,9 @@ fn older_workers_cannot_outvote_a_verifier_that_plays() {
 }
 
 #[test]
-fn a_batch_that_is_open_at_the_switch_of_rules_keeps_the_vote() {
+fn a_batch_that_was_open_before_rules_with_disputes_keeps_the_vote() {
     let mut world = answered(&MACHINES, false, 1);
-    world.begin_rules();
+    world.keep_votes_in_open_jobs();
     run_lines(&mut world, "bob: dispute job=j task=0 => cannot_dispute");
     until_decided(&mut world, |world| {
         ["m1", "m2", "m3"].into_iter().for_each(|name| drop(language::answer(world, name)));

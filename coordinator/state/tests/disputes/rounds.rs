@@ -355,15 +355,25 @@ fn older_workers_cannot_outvote_a_verifier_that_plays() {
 }
 
 #[test]
-fn a_job_that_is_open_at_the_switch_of_rules_keeps_the_vote() {
+fn a_job_that_was_open_before_rules_with_disputes_keeps_the_vote() {
     let mut sim = refereed_market(3, 3);
     sim.behaviour("m1").lie_delta = true;
     let before = start(&mut sim, 1, reports::spec(1, 1, REPLAY_ALL), JobState::Training);
-    sim.world.begin_rules();
+    sim.world.keep_votes_in_open_jobs();
     assert_eq!((sim.until_closed(before), subjects(&sim)), (JobState::Rejected, vec![]));
     assert_eq!((sim.standing(before, "m1"), sim.deposit("m1")), (MemberStatus::Guilty, DEPOSIT));
 
     let after = sim.submit(1, reports::spec(1, 1, REPLAY_ALL), 3_600);
     assert_eq!(sim.until_closed(after), JobState::Rejected);
     sim.assert_convicted(after, "m1");
+}
+
+#[test]
+fn a_job_that_is_open_at_the_switch_to_the_newest_rules_keeps_its_disputes() {
+    let mut sim = refereed_market(3, 3);
+    sim.behaviour("m1").lie_delta = true;
+    let job = start(&mut sim, 1, reports::spec(1, 1, REPLAY_ALL), JobState::Training);
+    sim.world.begin_rules();
+    assert_eq!(sim.until_closed(job), JobState::Rejected);
+    sim.assert_convicted(job, "m1");
 }
