@@ -89,7 +89,10 @@ pub(super) async fn collect_garbage(shared: Shared, kept_ms: u64) {
             _ = ticks.tick() => {}
             () = shared.stopping() => return,
         }
-        let Ok(state) = shared.stale_view() else { continue };
+        // The state of a coordinator on standby lacks the newest checkpoints.
+        let Some(state) = shared.stale_view().ok().filter(|state| !state.is_former()) else {
+            continue;
+        };
         let now_ms = state.now_ms();
         let live = LiveCheckpoints::from_state(&state, now_ms.saturating_sub(kept_ms));
         if let Err(error) = shared.artifacts().fetch_new_manifests(&seen, &live).await {

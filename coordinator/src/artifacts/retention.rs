@@ -49,6 +49,10 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         }
         let Ok(state) = shared.stale_view() else { continue };
         shared.artifacts().disk.set_ledger_time(state.now_ms());
+        // The state of a coordinator on standby lacks the newest jobs and volumes.
+        if state.is_former() {
+            continue;
+        }
         if let Err(error) = shared.artifacts().prune_transient(State::clone(&state)).await {
             tracing::warn!(%error, "could not delete the deltas of earlier training rounds");
         }
