@@ -62,12 +62,26 @@ pub(crate) fn target(state: &State) -> Target {
     }
 }
 
+/// Returns the oldest rules version that a sealed entry after this state may name.
+///
+/// A coordinator on standby must accept the entries of the earlier rules. So must one that starts from the
+/// genesis, whose state names this release's rules until an entry reveals those of the log. That has
+/// certainly happened once a beacon round has been applied.
+pub(crate) fn oldest_rules(state: &State) -> u32 {
+    match state.beacon() {
+        (0, _) => rules::CERTIFIED_LOG,
+        _ => state.rules_version().clamp(rules::CERTIFIED_LOG, rules::FIRST),
+    }
+}
+
 /// The context in which a follower validates an entry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EntryRules<'a> {
     pub(crate) cluster_id: &'a Hash,
     /// The latest acceptable timestamp in ms, or `None` while the ledger clock has not started.
     pub(crate) latest_ms: Option<u64>,
+    /// The oldest version of the rules that an entry may name, from [`oldest_rules`].
+    pub(crate) oldest_rules: u32,
     /// The newest version of the rules that this coordinator can apply.
     pub(crate) rules: u32,
     pub(crate) known_keys: &'a KnownKeys,
@@ -80,7 +94,7 @@ impl EntryRules<'_> {
         let Ok(entry) = decode_strict::<LogEntry>(data) else {
             return EntryVerdict::Invalid("an entry is malformed");
         };
-        if entry.rules_version < rules::FIRST {
+        if entry.rules_version < self.oldest_rules {
             return EntryVerdict::Invalid("an entry names rules that have ended");
         }
         if entry.rules_version > self.rules

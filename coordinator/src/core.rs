@@ -46,7 +46,7 @@ pub use types::{
 };
 
 use crate::{
-    certification::EntryRules,
+    certification::{self, EntryRules},
     clock::LedgerClock,
     pending::{Caller, EnqueueError, PendingEnvelope, PendingQueue},
 };
@@ -187,7 +187,13 @@ impl Core {
     /// Returns the rules by which this coordinator judges a leader's entries now.
     pub(crate) fn entry_rules(&self) -> EntryRules<'_> {
         let (cluster_id, latest_ms) = (self.state.cluster_id(), self.clock.latest_acceptable_ms());
-        EntryRules { cluster_id, latest_ms, rules: self.rules, known_keys: &self.known_keys }
+        EntryRules {
+            cluster_id,
+            latest_ms,
+            oldest_rules: certification::oldest_rules(&self.state),
+            rules: self.rules,
+            known_keys: &self.known_keys,
+        }
     }
 
     /// Handles an event at the monotonic time `now` (in milliseconds), and returns the actions to

@@ -111,7 +111,8 @@ impl Directory {
             Ok((evidence.accused(), log.recover(evidence, reports, start.index).map_err(explain)?))
         })?;
         entries.iter().for_each(|entry| drop(machine.apply(entry.index, &entry.data)));
-        let mut state = machine.state().clone();
+        // Only the current rules can exclude a voter and write a snapshot, so the new era starts under them.
+        let mut state = machine.into_current_state().map_err(text)?;
         state.exclude(NodeId(accused));
         let voters: Vec<u64> = state.voters().map(|row| row.id.0).collect();
         let term = entries.last().map_or(start.term, |entry| entry.term);

@@ -24,7 +24,8 @@ use matrixai_state::{
 #[derive(Debug)]
 pub struct StateMachine {
     /// The state. While earlier rules are in effect, this is only the partial mirror that a standby
-    /// coordinator keeps.
+    /// coordinator keeps: its membership, time, beacon and money supply are current, and its other
+    /// rows are those of the last conversion.
     state: State,
     /// The earlier release's module, which applies entries while its rules are in effect.
     former: Option<RulesModule>,
@@ -110,6 +111,14 @@ fn convert(module: &mut RulesModule) -> Result<State, LoadError> {
     Ok(loader.finish()?)
 }
 
+/// Replaces the mirror with the module's converted state if the module's membership has changed.
+fn refresh_membership(module: &mut RulesModule, mirror: &mut State) -> Result<(), LoadError> {
+    if module.take_membership_change()? {
+        *mirror = convert(module)?;
+    }
+    Ok(())
+}
+
 impl StateMachine {
     /// Creates the state machine for a log that starts under the rules version `rules`.
     ///
@@ -121,6 +130,7 @@ impl StateMachine {
     }
 
     fn from_module(mut module: RulesModule) -> Result<Self, LoadError> {
+        module.take_membership_change()?;
         let state = convert(&mut module)?;
         Ok(Self { state, former: Some(module), fresh: false })
     }
@@ -149,6 +159,17 @@ impl StateMachine {
     /// Returns the state, which is only a partial mirror while this coordinator is on standby.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Returns the complete state under this release's rules. If earlier rules are in effect, they
+    /// end after the last applied entry.
+    ///
+    /// # Errors
+    /// Fails if the module's state cannot be converted.
+    pub(crate) fn into_current_state(self) -> Result<State, LoadError> {
+        let Some(mut module) = self.former else { return Ok(self.state) };
+        let next_index = self.state.index().saturating_add(1);
+        Ok(Self::migrate(&mut module, rules::NEWEST, next_index)?.state)
     }
 
     /// Applies the next entry and returns its landmark (the state that block hashing needs), if it
@@ -252,6 +273,12 @@ impl StateMachine {
         let answer = module
             .apply(index, entry)
             .unwrap_or_else(|error| panic!("entry {index} cannot be applied: {error}"));
+        // Consensus takes its peers from the mirror, and a certified log accepts a change of its
+        // members or tolerance only if the mirror asks for it. Such changes are rare enough for a
+        // full conversion.
+        if let Err(error) = refresh_membership(module, &mut self.state) {
+            panic!("entry {index} cannot be applied: {error}");
+        }
         let money = |units| Money::minor(units).unwrap_or(Money::MAX);
         self.state.follow(
             index,

@@ -433,3 +433,33 @@ fn entries_are_applied_by_the_rules_that_they_name() {
         (None, rules::NEWEST)
     );
 }
+
+/// Returns a state machine that has applied a log through the module of rules version 6.
+fn under_rules_6(log: &LogBuilder) -> StateMachine {
+    let mut machine = StateMachine::from(State::genesis(&genesis()).unwrap());
+    for mut entry in log.entries.iter().cloned() {
+        change(&mut entry, |wire| wire.rules_version = 6);
+        machine.apply(entry.index, &entry.data);
+    }
+    assert!(machine.state().is_former());
+    machine
+}
+
+/// A recovery saves this state, so it must have the rows that the mirror lacks.
+#[test]
+fn the_current_state_of_earlier_rules_is_complete() {
+    let log = LogBuilder::log(1);
+    let state = under_rules_6(&log).into_current_state().unwrap();
+    assert_eq!((state.index(), state.rules_version()), (log.state.index(), rules::NEWEST));
+    assert_eq!(StateMachine::from(state).accounts(), StateMachine::from(log.state).accounts());
+}
+
+#[test]
+fn a_certified_log_accepts_earlier_rules_until_they_have_ended() {
+    use crate::certification::oldest_rules;
+    let log = LogBuilder::log(1);
+    assert_eq!(oldest_rules(&State::genesis(&genesis()).unwrap()), rules::CERTIFIED_LOG);
+    let standby = under_rules_6(&log);
+    assert_eq!(oldest_rules(standby.state()), 6);
+    assert_eq!(oldest_rules(&standby.into_current_state().unwrap()), rules::NEWEST);
+}

@@ -116,6 +116,10 @@ impl Core {
 
     /// Handles the envelopes that another coordinator reports as overdue.
     pub(super) fn on_overdue(&mut self, from: u64, envelopes: Vec<Vec<u8>>, now: u64) {
+        // A coordinator on standby sees no outcomes, so it would repeat these envelopes until the switch.
+        if self.state.is_former() {
+            return;
+        }
         let limit = PER_ORIGIN_MAX * self.state.voters().count();
         if self.state.tolerates() == 0 || envelopes.is_empty() || envelopes.len() > limit {
             return;

@@ -100,6 +100,9 @@ pub(crate) struct RulesModule {
     owner: Call,
     accounts: Call,
     fault: Call,
+    membership: Call,
+    /// The last result of `membership`.
+    known_membership: Vec<u8>,
 }
 
 impl fmt::Debug for RulesModule {
@@ -142,6 +145,10 @@ impl RulesModule {
             owner: call(&instance, &store, "owner")?,
             accounts: call(&instance, &store, "accounts")?,
             fault: call(&instance, &store, "fault")?,
+            // Modules before rules version 6 can report only their voters.
+            membership: call(&instance, &store, "membership")
+                .or_else(|_| call(&instance, &store, "voters"))?,
+            known_membership: Vec::new(),
             store,
         })
     }
@@ -218,6 +225,15 @@ impl RulesModule {
     /// Returns the node ids of the voting coordinators.
     pub(crate) fn voters(&mut self) -> Result<Vec<u64>, ModuleError> {
         self.read(self.voters, ())
+    }
+
+    /// Returns whether the coordinators, the tolerance or the provable voters have changed since
+    /// the last call.
+    pub(crate) fn take_membership_change(&mut self) -> Result<bool, ModuleError> {
+        let membership = self.call_for_bytes(self.membership, ())?;
+        let has_changed = membership != self.known_membership;
+        self.known_membership = membership;
+        Ok(has_changed)
     }
 
     /// Returns the account, machine or node that owns a key.

@@ -24,3 +24,5 @@ pub const FIRST: u32 = NEWEST;
 pub const PRIVATE_JOBS: u32 = 4;
 /// The first version in which the coordinators decide disputes by computation.
 pub const DISPUTES: u32 = 6;
+/// The first version in which a cluster can tolerate dishonest coordinators and certify its log.
+pub const CERTIFIED_LOG: u32 = 6;
