@@ -11,12 +11,12 @@
 //! Files are replaced atomically, and no key is ever deleted or overwritten.
 
 use matrixai_client::{Error, Result, text};
+use matrixai_files::{PRIVATE, Survives};
 use matrixai_protocol::sha256;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs,
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -189,23 +189,11 @@ fn is_name(name: &str) -> bool {
 
 /// Durably replaces a file with one that only the user can read.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let write = || -> io::Result<()> {
-        let directory = path.parent().unwrap_or(path);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let mut file = (fs::File::options().write(true).create(true).truncate(true))
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        fs::File::open(directory)?.sync_all()
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+        matrixai_files::replace(path, text.as_bytes(), PRIVATE, Survives::PowerLoss)
     };
-    write().map_err(|error| {
-        // The temporary file may not exist, and the first error is the one that matters.
-        let _ = fs::remove_file(&temporary);
-        Error::local(&format!("write {}", path.display()), error)
-    })
+    write().map_err(|error| Error::local(&format!("write {}", path.display()), error))
 }
 
 #[cfg(test)]

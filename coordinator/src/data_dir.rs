@@ -20,11 +20,12 @@
 //! leaves either the old or the new version.
 
 use crate::{archive::ArchiveHead, bootstrap::BootstrapKey, join::JoinRecord};
+use matrixai_files::{Replacement, Survives};
 use matrixai_proto::envelope::Signer;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Write as _},
+    io,
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
@@ -499,22 +500,10 @@ pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DataDirError> {
     let new = path
         .with_file_name(format!("{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
-    let put = || {
-        // A temporary file left by a crash keeps its old permissions, so it must not be reused.
-        match fs::remove_file(&new) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, path)?;
-        match path.parent() {
-            Some(dir) => File::open(dir)?.sync_all(),
-            None => Ok(()),
-        }
-    };
-    put().map_err(io_error("write", path))
+    Replacement::through(path, new, mode)
+        .and_then(|replacement| replacement.commit_bytes(bytes, Survives::PowerLoss))
+        .map(drop)
+        .map_err(io_error("write", path))
 }
 
 pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {

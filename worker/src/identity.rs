@@ -5,6 +5,7 @@
 //! cluster.
 
 use crate::coordinators::saved_addresses;
+use matrixai_files::{Replacement, Survives, sync_parent};
 use matrixai_proto::envelope::{SignatureError, Signer};
 use matrixai_protocol::{Hash, ids::machine_id};
 
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, ErrorKind, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -344,28 +345,15 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(
     let mut temp = path.as_os_str().to_owned();
     temp.push(format!(".{}.new", std::process::id()));
     let temp = PathBuf::from(temp);
-    match fs::remove_file(&temp) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            return Err(IdentityError::io("remove", &temp)(error));
-        }
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&temp)
-        .map_err(IdentityError::io("make", &temp))?;
-    file.write_all(bytes)
-        .and_then(|()| file.sync_all())
+    // The syncs are separate from the commit, so that an error names the step that has failed.
+    let mut replacement =
+        Replacement::through(path, temp.clone(), mode).map_err(IdentityError::io("make", &temp))?;
+    replacement
+        .write_all(bytes)
+        .and_then(|()| replacement.file().sync_all())
         .map_err(IdentityError::io("write", &temp))?;
-    fs::rename(&temp, path).map_err(IdentityError::io("rename into place", path))?;
-    if let Some(dir) = path.parent() {
-        File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(IdentityError::io("sync directory", dir))?;
-    }
-    Ok(())
+    replacement.commit(Survives::Kill).map_err(IdentityError::io("rename into place", path))?;
+    sync_parent(path).map_err(IdentityError::io("sync directory", path.parent().unwrap_or(path)))
 }
 
 /// Parses 64 hex digits into 32 bytes.

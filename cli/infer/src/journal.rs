@@ -1,11 +1,12 @@
 //! A batch's file of answers. Answers are appended as they arrive, so a crash loses none of them,
 //! and the last record of a sequence counts.
 
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::{bounded, v1};
 use prost::Message as _;
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::File,
     io::{self, Write as _},
     path::{Path, PathBuf},
 };
@@ -77,17 +78,10 @@ pub(crate) fn encode<'a>(answers: impl Iterator<Item = &'a v1::ProvenAnswer>) ->
     answers.flat_map(|answer| answer.encode_length_delimited_to_vec()).collect()
 }
 
-/// Writes a file under a temporary name, syncs and renames it, and returns it open at its end.
+/// Replaces a file atomically and durably, and returns it open at its end.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
-    let partial = path.with_extension("part");
-    // If removing a leftover fails, `create_new` reports the error.
-    fs::remove_file(&partial).ok();
-    let mut file = File::create_new(&partial)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    written
-        .and_then(|()| fs::rename(&partial, path))
-        .inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    Ok(file)
+    Replacement::through(path, path.with_extension("part"), ORDINARY)?
+        .commit_bytes(bytes, Survives::PowerLoss)
 }
 
 #[cfg(test)]

@@ -43,8 +43,9 @@ pub use http::{
     registry::ModelRegistry,
     server::{serve, serve_tenants},
 };
+pub use matrixai_files::Survives;
 pub use metering::{RecordUsage, TokenDemand, TokenUse, UsageMeter};
-pub use records::{RecordDirectory, Survives};
+pub use records::RecordDirectory;
 pub use remote::{RemoteEvent, RemoteModel};
 pub use settings::{Fingerprint, ServedAdapter, ServedModel, ServerSettings};
 pub use tenant::{Tenant, TenantDirectory, TenantQueues};

@@ -1,5 +1,6 @@
 //! A directory of files that survive a crash, which is how a gateway keeps its state.
 
+use matrixai_files::{PRIVATE, Replacement, Survives};
 use std::{
     fmt,
     fs::{self, DirBuilder, File, OpenOptions},
@@ -12,14 +13,6 @@ use std::{
 const PARTIAL: &str = ".part";
 /// Root must not follow a link that the directory's owner has planted.
 const NO_FOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
-
-/// The failures that a write survives once it has returned.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Survives {
-    /// The end of the process, which costs no waiting for the disk.
-    Kill,
-    PowerLoss,
-}
 
 /// A directory that only its owner can read, and that is created by the first write. Names must be
 /// plain file names, and each file must have one writer at a time.
@@ -50,22 +43,14 @@ impl RecordDirectory {
     /// # Errors
     /// Every method fails with an error that names the file.
     pub fn put(&self, name: &str, bytes: &[u8], survives: Survives) -> io::Result<()> {
-        let partial = format!("{name}{PARTIAL}");
         let write = || {
-            let mut file = self.open(&partial, OpenOptions::new().write(true).truncate(true))?;
-            file.write_all(bytes)?;
-            let sync = |file: &File| {
-                if survives == Survives::PowerLoss { file.sync_all() } else { Ok(()) }
-            };
-            sync(&file)?;
-            fs::rename(self.path.join(&partial), self.path.join(name))?;
-            sync(&File::open(&self.path)?)
+            self.create()?;
+            let partial = self.path.join(format!("{name}{PARTIAL}"));
+            let replacement = Replacement::through(&self.path.join(name), partial, PRIVATE)?;
+            self.give_to_owner(replacement.file())?;
+            replacement.commit_bytes(bytes, survives).map(drop)
         };
-        self.reported(
-            "write",
-            name,
-            write().inspect_err(|_| drop(fs::remove_file(self.path.join(&partial)))),
-        )
+        self.reported("write", name, write())
     }
 
     /// Appends a line that survives the end of the process. It also begins with a line break, so that the
@@ -171,18 +156,29 @@ impl RecordDirectory {
         Ok(names)
     }
 
-    /// Opens or creates a file. A file that root creates goes to the directory's owner, so that an
-    /// administrator's command does not lock the service out.
+    fn create(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.path)
+    }
+
+    /// Opens or creates a file.
     fn open(&self, name: &str, options: &mut OpenOptions) -> io::Result<File> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
-        let (file, directory) = (
-            options.create(true).mode(0o600).custom_flags(NO_FOLLOW).open(self.path.join(name))?,
-            fs::metadata(&self.path)?,
-        );
+        self.create()?;
+        let file = options
+            .create(true)
+            .mode(PRIVATE)
+            .custom_flags(NO_FOLLOW)
+            .open(self.path.join(name))?;
+        self.give_to_owner(&file).map(|()| file)
+    }
+
+    /// Gives a file that root has created to the directory's owner, so that an administrator's command
+    /// does not lock the service out.
+    fn give_to_owner(&self, file: &File) -> io::Result<()> {
+        let directory = fs::metadata(&self.path)?;
         if directory.uid() != 0 && file.metadata()?.uid() == 0 {
-            fchown(&file, Some(directory.uid()), Some(directory.gid()))?;
+            fchown(file, Some(directory.uid()), Some(directory.gid()))?;
         }
-        Ok(file)
+        Ok(())
     }
 
     fn reported<T>(&self, action: &str, name: &str, result: io::Result<T>) -> io::Result<T> {

@@ -4,8 +4,9 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::{RESPONSE_LIFETIME_SECONDS, RESPONSES_BYTES_MAX, RESPONSES_MAX},
-    records::{RecordDirectory, Survives},
+    records::RecordDirectory,
 };
+use matrixai_files::Survives;
 use matrixai_texts::{
     conversation::ConversationTurn,
     records::{ASSISTANT, SYSTEM, TOOL, USER},

@@ -6,6 +6,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result, convert, text, transfer::Readers};
+use matrixai_files::{ORDINARY, Survives};
 use serde_json::json;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Result<()> {
@@ -47,8 +48,6 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
 
 /// Writes a file atomically, through a temporary file that is renamed when complete.
 pub(crate) fn write(path: &std::path::Path, bytes: &[u8]) -> Result<()> {
-    let action = format!("write {}", path.display());
-    let temporary = path.with_extension("part");
-    std::fs::write(&temporary, bytes).map_err(|error| Error::local(&action, error))?;
-    std::fs::rename(&temporary, path).map_err(|error| Error::local(&action, error))
+    matrixai_files::replace(path, bytes, ORDINARY, Survives::Kill)
+        .map_err(|error| Error::local(&format!("write {}", path.display()), error))
 }

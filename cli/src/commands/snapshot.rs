@@ -4,6 +4,7 @@ use super::CliContext;
 use crate::{args::SnapshotCommand, keys, output};
 use matrixai_client::{Error, Result, ask, format::count, money::wire_mai};
 use matrixai_coordinator::backup::{self, SnapshotSummary};
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::{envelope, v1};
 use serde_json::json;
 use std::{
@@ -41,13 +42,13 @@ async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     let client = context.client().await?;
     let mut pieces =
         ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
-    let mut out = File::create(&backup.temporary).await.map_err(write_error)?;
+    let mut out = File::from_std(backup.replacement.file().try_clone().map_err(write_error)?);
     let broken = |status: tonic::Status| matrixai_client::rpc::refused(&status);
     while let Some(piece) = pieces.message().await.map_err(broken)? {
         out.write_all(&piece.data).await.map_err(write_error)?;
     }
     out.sync_all().await.map_err(write_error)?;
-    let inspection = inspect_file(&backup.temporary).await?;
+    let inspection = inspect_file(backup.replacement.temporary_path()).await?;
     backup.publish()?;
     show(context, &inspection, "saved:");
     Ok(())
@@ -57,7 +58,7 @@ async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
 /// is published.
 #[derive(Debug)]
 struct Backup {
-    temporary: PathBuf,
+    replacement: Replacement,
     destination: PathBuf,
     force: bool,
 }
@@ -76,9 +77,10 @@ impl Backup {
             name.to_string_lossy(),
             hex::encode(suffix)
         ));
-        std::fs::File::create_new(&unfinished)
-            .map_err(|error| Error::local(&format!("write {}", unfinished.display()), error))?;
-        Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
+        let action = format!("write {}", unfinished.display());
+        let replacement = Replacement::through(destination, unfinished, ORDINARY)
+            .map_err(|error| Error::local(&action, error))?;
+        Ok(Self { replacement, destination: destination.to_owned(), force })
     }
 
     /// Durably renames the backup's temporary file to its destination.
@@ -86,20 +88,7 @@ impl Backup {
         check_destination(&self.destination, self.force)?;
         let write_error =
             |error| Error::local(&format!("write {}", self.destination.display()), error);
-        std::fs::rename(&self.temporary, &self.destination).map_err(write_error)?;
-        let folder = self
-            .destination
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(write_error)
-    }
-}
-
-impl Drop for Backup {
-    fn drop(&mut self) {
-        // After `publish` the temporary file no longer exists, so the error is ignored.
-        let _ = std::fs::remove_file(&self.temporary);
+        self.replacement.commit(Survives::PowerLoss).map(drop).map_err(write_error)
     }
 }
 
@@ -184,7 +173,7 @@ mod tests {
         let names = || std::fs::read_dir(temp.path()).unwrap().count();
         let (x, y) = (temp.path().join("a.x"), temp.path().join("a.y"));
         let (one, two) = (Backup::begin(&x, false).unwrap(), Backup::begin(&y, false).unwrap());
-        assert_ne!(one.temporary, two.temporary);
+        assert_ne!(one.replacement.temporary_path(), two.replacement.temporary_path());
         one.publish().unwrap();
         drop(two);
         assert!(x.exists() && names() == 1, "one that was not finished leaves nothing");

@@ -2,11 +2,12 @@
 //! such installations are left untouched.
 
 use matrixai_client::{Error, Result};
+use matrixai_files::{Replacement, Survives};
 use std::{
     env,
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{ErrorKind, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink},
+    fs::{self, DirBuilder, File, Permissions},
+    io::ErrorKind,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink},
     path::{Path, PathBuf},
 };
 
@@ -176,20 +177,14 @@ pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<b
     if fs::read(file).is_ok_and(|current| current == bytes) {
         return Ok(false);
     }
-    let new = file.with_extension("new");
     let write = || {
         file.parent().map_or(Ok(()), create_dirs)?;
-        let mut written =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        let replacement = Replacement::through(file, file.with_extension("new"), mode)?;
         // Override the umask, because containers run this binary under other user ids.
-        written.set_permissions(Permissions::from_mode(mode))?;
-        written.write_all(bytes)?;
-        written.sync_all()?;
-        fs::rename(&new, file)
+        replacement.file().set_permissions(Permissions::from_mode(mode))?;
+        replacement.commit_bytes(bytes, Survives::PowerLoss)
     };
-    write()
-        .map(|()| true)
-        .map_err(|error| Error::local(&format!("write {}", file.display()), error))
+    write().map(|_| true).map_err(|error| Error::local(&format!("write {}", file.display()), error))
 }
 
 /// Removes a file if it exists.

@@ -7,6 +7,7 @@
 //! the artifact's earlier lines. Start-up drops the lines of deleted artifacts.
 
 use super::{disk::DiskError, quota::Holder};
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
 use matrixai_state::{
@@ -98,16 +99,14 @@ impl Audiences {
             }
         }
         entries.retain(|hash, _| held(hash));
-        let new = path.with_extension("new");
-        let mut file = io::BufWriter::new(File::create(&new)?);
+        let replacement = Replacement::through(path, path.with_extension("new"), ORDINARY)?;
+        let mut file = io::BufWriter::new(replacement);
         for (hash, audiences) in &entries {
             audiences
                 .iter()
                 .try_for_each(|audience| file.write_all(line(hash, *audience).as_bytes()))?;
         }
-        file.into_inner()?.sync_all()?;
-        fs::rename(&new, path)?;
-        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+        file.into_inner()?.commit(Survives::PowerLoss)?;
         let file = Mutex::new(OpenOptions::new().append(true).open(path)?);
         Ok(Self { path: path.to_owned(), file, entries: RwLock::new(entries) })
     }

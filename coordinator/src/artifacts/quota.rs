@@ -4,6 +4,7 @@
 //! The file has lines of the form `account artifact bytes subject`, `artifact released account
 //! subject` and `artifact gone`, and start-up compacts it. Earlier releases wrote no subject.
 
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::ids::AccountId;
@@ -111,15 +112,14 @@ impl Quota {
                 holders.into_iter().for_each(|holder| index.add(hash, size, holder));
             }
         }
-        let new = path.with_extension("new");
-        let mut file = io::BufWriter::new(File::create(&new)?);
+        let replacement = Replacement::through(path, path.with_extension("new"), ORDINARY)?;
+        let mut file = io::BufWriter::new(replacement);
         for (hash, size) in &index.sizes {
             index
                 .holders(*hash)
                 .try_for_each(|holder| file.write_all(line(hash, *size, holder).as_bytes()))?;
         }
-        file.into_inner()?.sync_all()?;
-        fs::rename(&new, path)?;
+        file.into_inner()?.commit(Survives::PowerLoss)?;
         let file = Mutex::new(OpenOptions::new().append(true).open(path)?);
         Ok(Arc::new(Self { file, index: Mutex::new(index) }))
     }

@@ -8,6 +8,7 @@ use crate::{
     network,
     tools::{find_program, run_for_output},
 };
+use matrixai_files::{PRIVATE, Replacement, Survives};
 use std::{
     fs::{self, Permissions},
     io,
@@ -172,10 +173,10 @@ impl Runtime {
         }
         let copy = self.copy.lock().unwrap_or_else(PoisonError::into_inner);
         if !copy.exists() {
-            let new = copy.with_extension("new");
-            fs::copy(OWN_PROGRAM, &new)?;
-            fs::set_permissions(&new, Permissions::from_mode(0o555))?;
-            fs::rename(new, &*copy)?;
+            let replacement = Replacement::through(&copy, copy.with_extension("new"), PRIVATE)?;
+            io::copy(&mut fs::File::open(OWN_PROGRAM)?, &mut replacement.file())?;
+            replacement.file().set_permissions(Permissions::from_mode(0o555))?;
+            replacement.commit(Survives::Kill)?;
         }
         Ok(copy.clone())
     }

@@ -7,7 +7,6 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering},
 };
 
 const MODEL_PREFIX: &str = "models--";
@@ -139,15 +138,8 @@ fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Replaces a file atomically, so that readers see either the old or the new one.
+/// Replaces a file or a symbolic link atomically, after creating its directory.
 pub(crate) fn replace(path: &Path, make: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    static COUNTER: AtomicU64 = AtomicU64::new(0);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let new = path.with_file_name(format!(
-        ".{}-{}",
-        std::process::id(),
-        COUNTER.fetch_add(1, Ordering::Relaxed)
-    ));
-    ignore_not_found(fs::remove_file(&new))?;
-    make(&new).and_then(|()| fs::rename(&new, path))
+    matrixai_files::replace_entry(path, make)
 }

@@ -7,16 +7,14 @@
 //! another tenant's job could request them.
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
+use matrixai_files::{ORDINARY, Survives};
 use matrixai_protocol::{Hash, sha256};
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
-    io::{self, ErrorKind, Read as _, Write as _},
+    io::{self, ErrorKind, Read as _},
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -51,7 +49,6 @@ pub(crate) struct Cache {
     root: PathBuf,
     bytes_max: u64,
     index: Mutex<Index>,
-    writes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -93,12 +90,7 @@ impl Cache {
             }
         }
         found.sort_unstable();
-        let cache = Self {
-            root: root.to_owned(),
-            bytes_max,
-            index: Mutex::default(),
-            writes: AtomicU64::new(0),
-        };
+        let cache = Self { root: root.to_owned(), bytes_max, index: Mutex::default() };
         for (_, hash, size) in found {
             cache.record_access(hash, size);
         }
@@ -143,16 +135,9 @@ impl Cache {
         if path.exists() {
             return Ok(());
         }
-        // Use a unique temporary name, because two tasks may cache the same bytes concurrently.
-        let temp =
-            path.with_extension(format!("new{}", self.writes.fetch_add(1, Ordering::Relaxed)));
-        let write = |temp: &Path| {
-            fs::create_dir_all(temp.parent().unwrap_or(temp))?;
-            File::create(temp)?.write_all(bytes)?;
-            fs::rename(temp, &path)
-        };
-        write(&temp)
-            .inspect_err(|_| drop(fs::remove_file(&temp)))
+        // Two tasks may cache the same bytes concurrently, which `replace` allows.
+        fs::create_dir_all(path.parent().unwrap_or(&path))
+            .and_then(|()| matrixai_files::replace(&path, bytes, ORDINARY, Survives::Kill))
             .map_err(IdentityError::io("write", &path))?;
         self.record_access(*name, bytes.len() as u64);
         self.evict(Some(name))

@@ -4,8 +4,9 @@
 //! not start with one that is down. The record is only a hint, and failures to read or write it are
 //! ignored.
 
+use matrixai_files::{ORDINARY, Survives};
 use std::{
-    fs::{self, DirBuilder},
+    fs::DirBuilder,
     os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -90,10 +91,8 @@ impl CoordinatorOrder {
         );
         DirBuilder::new().recursive(true).mode(0o700).create(file.parent()?).ok()?;
         // Another command may read the file at this moment, so it is replaced as a whole.
-        let temporary = file.with_extension(std::process::id().to_string());
-        let written = fs::write(&temporary, lines.join("\n") + "\n")
-            .and_then(|()| fs::rename(&temporary, file));
-        written.or_else(|_| fs::remove_file(&temporary)).ok()
+        let text = lines.join("\n") + "\n";
+        matrixai_files::replace(file, text.as_bytes(), ORDINARY, Survives::Kill).ok()
     }
 }
 
@@ -101,6 +100,7 @@ impl CoordinatorOrder {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn the_next_command_begins_with_the_coordinator_that_answered_last() {

@@ -4,12 +4,12 @@
 //! Only clusters that have tolerated a dishonest coordinator are saved. The first contact with one is trusted.
 
 use crate::{Error, Result};
+use matrixai_files::{PRIVATE, Survives};
 use matrixai_proto::{v1::Lineage, voters::Trust};
 use matrixai_protocol::{Hash, ids::cluster_id, sha256};
 use prost::Message as _;
 use std::{
-    fs,
-    io::{self, Write as _},
+    fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -88,10 +88,7 @@ fn read(file: &Path) -> Option<Lineage> {
 fn write(file: &Path, lineage: &Lineage) -> io::Result<()> {
     let directory = file.parent().unwrap_or(file);
     fs::create_dir_all(directory)?;
-    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
-    temporary.write_all(&lineage.encode_to_vec())?;
-    temporary.as_file().sync_all()?;
-    temporary.persist(file).map(drop).map_err(|failed| failed.error)
+    matrixai_files::replace(file, &lineage.encode_to_vec(), PRIVATE, Survives::PowerLoss)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! size limit and a missing file fails verification.
 
 use crate::{Error, Result};
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_model::WeightFile;
 use matrixai_proof::audit::EvidenceFile;
 use std::{
@@ -79,15 +80,14 @@ impl ModelDirectory {
         }
     }
 
-    /// Writes a file atomically, without following a symbolic link of that name.
+    /// Writes a file atomically and durably, without following a symbolic link of that name.
     pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
         let (path, part) = (self.0.join(name), self.0.join(format!("{name}.part")));
         let write = || {
             fs::create_dir_all(self.0.join(EVIDENCE))?;
-            // If removing the old temporary file fails, `create_new` reports the error.
-            let _ = fs::remove_file(&part);
-            io::Write::write_all(&mut File::create_new(&part)?, bytes)?;
-            fs::rename(&part, &path)
+            Replacement::through(&path, part, ORDINARY)?
+                .commit_bytes(bytes, Survives::PowerLoss)
+                .map(drop)
         };
         write().map_err(|error| Error::local(&format!("write {}", path.display()), error))
     }

@@ -10,8 +10,9 @@ use crate::{
         file::{INPUT_PURPOSE, OUTPUT_PURPOSE, StoredFile},
         quota::{ChargedBytes, Quota},
     },
-    records::{RecordDirectory, Survives},
+    records::RecordDirectory,
 };
+use matrixai_files::Survives;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, io};
 

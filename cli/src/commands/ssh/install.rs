@@ -2,13 +2,13 @@
 //! includes. The block thereby takes precedence over all of the user's sections.
 
 use matrixai_client::{Error, Result};
+use matrixai_files::{PRIVATE, Replacement, Survives};
 use std::{
     fs::{self, DirBuilder},
-    io::{self, Write as _},
+    io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
-use tempfile::NamedTempFile;
 
 const INCLUDE: &str = "Include ~/.ssh/matrixai/*.conf";
 
@@ -65,13 +65,11 @@ fn include_first(config: &Path) -> io::Result<()> {
 
 /// Replaces a file atomically and keeps its permissions. Only its owner can read a new one.
 fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    let replacement = Replacement::new(path, PRIVATE)?;
     if let Ok(old) = fs::metadata(path) {
-        file.as_file().set_permissions(old.permissions())?;
+        replacement.file().set_permissions(old.permissions())?;
     }
-    file.write_all(contents)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map(drop).map_err(|failed| failed.error)
+    replacement.commit_bytes(contents, Survives::PowerLoss).map(drop)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::{
     coordinators::Coordinators,
     identity::{IdentityError, create_private_dir},
 };
+use matrixai_files::{ORDINARY, Survives, replace};
 use matrixai_hub::{Hub, HubError};
 use matrixai_language::{tokens::TokenDataset, transformer::Transformer};
 use matrixai_model::WeightFile;
@@ -155,10 +156,8 @@ impl TrainingStore {
         blocking(move || {
             let hash = sha256(&[&bytes]);
             let path = dir.join(hex::encode(hash));
-            let new = path.with_extension("new");
             fs::create_dir_all(&dir)?;
-            let written = fs::write(&new, &bytes).and_then(|()| fs::rename(&new, &path));
-            written.map(|()| hash).inspect_err(|_| drop(fs::remove_file(&new)))
+            replace(&path, &bytes, ORDINARY, Survives::Kill).map(|()| hash)
         })
         .await
     }
@@ -176,11 +175,8 @@ impl TrainingStore {
             (Err(error), _) if error.kind() != io::ErrorKind::NotFound => Err(error),
             (Err(_), None) => Ok(true),
             (Err(_), Some(vault)) => {
-                let new = path.with_extension("new");
-                fs::create_dir_all(self.dir(job))
-                    .and_then(|()| fs::write(&new, vault))
-                    .and_then(|()| fs::rename(&new, &path))
-                    .map(|()| true)
+                fs::create_dir_all(self.dir(job))?;
+                replace(&path, &vault, ORDINARY, Survives::Kill).map(|()| true)
             }
         }
     }

@@ -4,10 +4,11 @@
 //! and many more of them while the disk is full or broken.
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_protocol::{Hash, drilling::Workload, sha256};
 use std::{
     collections::VecDeque,
-    fs::{self, File},
+    fs,
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -109,17 +110,9 @@ impl RowCache {
 
     fn write(&self, name: &Hash, rows: &[u64]) -> io::Result<()> {
         let bytes: Vec<u8> = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
-        let partial = self.dir.join(PARTIAL);
-        let written = File::create(&partial).and_then(|mut file| {
-            file.write_all(&sha256(&[&bytes]))?;
-            file.write_all(&bytes)?;
-            fs::rename(&partial, self.path(name))
-        });
-        if written.is_err() {
-            // Remove the partial file, which wastes space on a full disk.
-            fs::remove_file(&partial).ok();
-        }
-        written
+        let mut file = Replacement::through(&self.path(name), self.dir.join(PARTIAL), ORDINARY)?;
+        file.write_all(&sha256(&[&bytes]))?;
+        file.commit_bytes(&bytes, Survives::Kill).map(drop)
     }
 
     /// Evicts the oldest cache files until `bytes` more bytes fit.
@@ -244,7 +237,7 @@ mod tests {
         let cache = RowCache::with_capacity(&dir, 3 * ONE);
         for seed in 1..=4 {
             insert(&cache, seed);
-            let file = File::options()
+            let file = fs::File::options()
                 .write(true)
                 .open(cache.path(&cache.index.lock().unwrap().newest[seed as usize - 1].0));
             file.unwrap()

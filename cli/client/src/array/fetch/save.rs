@@ -14,6 +14,7 @@ use crate::{
 };
 use futures::{StreamExt as _, stream};
 use matrixai_encryption::Cipher;
+use matrixai_files::{PRIVATE, Replacement, Survives};
 use matrixai_images::symlinks::destination_of;
 use matrixai_proto::v1::{self, Checkpoint, CheckpointFile, CheckpointPart};
 use matrixai_protocol::checkpoint;
@@ -273,22 +274,18 @@ fn stale_entries(manifest: &Checkpoint, kept: &str, root: &Path) -> OmittedPaths
 fn write_file(entry: &CheckpointFile, contents: &mut impl Read, path: &Path) -> io::Result<()> {
     let parent = path.parent().unwrap_or(Path::new(""));
     fs::create_dir_all(parent)?;
-    let partial = parent.join(format!(".matrixai-{}.part", std::process::id()));
-    let mut file = File::create_new(&partial)?;
+    let replacement = Replacement::new(path, PRIVATE)?;
+    let mut file = replacement.file();
     let mode = entry.mode.unwrap_or(if entry.executable { 0o755 } else { 0o644 });
     // Some file systems have a fixed mode for all entries.
     file.set_permissions(Permissions::from_mode(mode & MODE_BITS)).ok();
-    let written = io::copy(contents, &mut file).and_then(|_| {
-        if let Some(ns) = entry.modified_ns {
-            let offset = Duration::from_nanos(ns.unsigned_abs());
-            file.set_modified(if ns < 0 { UNIX_EPOCH - offset } else { UNIX_EPOCH + offset })?;
-        }
-        fs::rename(&partial, path)
-    });
-    if written.is_err() {
-        fs::remove_file(&partial).ok();
+    io::copy(contents, &mut file)?;
+    if let Some(ns) = entry.modified_ns {
+        let offset = Duration::from_nanos(ns.unsigned_abs());
+        file.set_modified(if ns < 0 { UNIX_EPOCH - offset } else { UNIX_EPOCH + offset })?;
     }
-    written
+    // A save may have very many files, and can be fetched again, so none is synced.
+    replacement.commit(Survives::Kill).map(drop)
 }
 
 fn count_empty_directories(manifest: &Checkpoint) -> u64 {

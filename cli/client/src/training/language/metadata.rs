@@ -7,6 +7,7 @@ use super::{
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, WEIGHTS},
 };
 use crate::{Error, Result};
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::language::Lora;
 use matrixai_texts::{
@@ -133,13 +134,8 @@ impl ModelMetadata {
     pub fn write(&self, model: &Transformer, directory: &Path) -> Result<()> {
         self.check(directory)?;
         let (earlier, files) = (earlier_files(directory)?, self.files(model));
-        replace(directory, &earlier, &files).map_err(|error| {
-            for (name, _) in &files {
-                // Remove the temporary files, since the disk may be full.
-                let _ = fs::remove_file(temporary_path(directory, name));
-            }
-            Error::local(&format!("write {}", directory.display()), error)
-        })
+        replace(directory, &earlier, &files)
+            .map_err(|error| Error::local(&format!("write {}", directory.display()), error))
     }
 }
 
@@ -242,13 +238,19 @@ fn replace(directory: &Path, earlier: &[&str], files: &[(String, Vec<u8>)]) -> i
     // interrupted.
     let mut manifest = mark_output_directory(directory)?;
     writeln!(manifest, "{}", names.join("\n"))?;
+    // All files are on the disk before the first is renamed, so that a full disk cannot leave a mixture
+    // of two models.
+    let mut replacements = Vec::new();
     for (name, bytes) in files {
-        let mut file = File::create(temporary_path(directory, name))?;
-        file.write_all(bytes).and_then(|()| file.sync_all())?;
+        let temporary = temporary_path(directory, name);
+        let mut replacement = Replacement::through(&directory.join(name), temporary, ORDINARY)?;
+        replacement.write_all(bytes)?;
+        replacement.file().sync_all()?;
+        replacements.push(replacement);
     }
-    names
-        .iter()
-        .try_for_each(|name| fs::rename(temporary_path(directory, name), directory.join(name)))?;
+    for replacement in replacements {
+        replacement.commit(Survives::PowerLoss)?;
+    }
     earlier
         .iter()
         .filter(|name| !names.contains(name))

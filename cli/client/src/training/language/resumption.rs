@@ -6,6 +6,7 @@
 
 use super::{metadata::mark_output_directory, preparation::recomputing};
 use chrono::{DateTime, NaiveDateTime};
+use matrixai_files::{PRIVATE, Replacement, Survives, TEMPORARY_SUFFIX};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256, sha256, spec::TrainingSpec};
 use prost::Message as _;
@@ -18,8 +19,6 @@ use std::{
 
 const MAGIC: &[u8; 24] = b"MatrixAI checkpoint v1\n\0";
 const PREFIX: &str = ".matrixai-checkpoint-";
-/// The suffix of a checkpoint that is being written.
-const PARTIAL: &str = ".part";
 
 /// The place of one training's checkpoint.
 #[derive(Debug)]
@@ -74,12 +73,9 @@ impl CheckpointFile {
     /// Fails if the directory cannot be written.
     pub fn write(&self, sections: &[&[u8]]) -> io::Result<()> {
         mark_output_directory(&self.directory)?;
-        let is_partial = |path: &PathBuf| path.to_string_lossy().ends_with(PARTIAL);
+        let is_partial = |path: &PathBuf| path.to_string_lossy().ends_with(TEMPORARY_SUFFIX);
         all(&self.directory).filter(is_partial).for_each(|path| drop(fs::remove_file(path)));
-        let mut file = tempfile::Builder::new()
-            .prefix(&self.name)
-            .suffix(PARTIAL)
-            .tempfile_in(&self.directory)?;
+        let mut file = Replacement::with_prefix(&self.path(), &self.name, PRIVATE)?;
         let mut hasher = Sha256::new();
         let mut put = |bytes: &[u8]| {
             hasher.update(bytes);
@@ -90,9 +86,7 @@ impl CheckpointFile {
         for section in sections {
             put(&(section.len() as u64).to_le_bytes()).and_then(|()| put(section))?;
         }
-        file.write_all(&hasher.finish()).and_then(|()| file.as_file().sync_all())?;
-        file.persist(self.path())?;
-        File::open(&self.directory)?.sync_all()
+        file.commit_bytes(&hasher.finish(), Survives::PowerLoss).map(drop)
     }
 
     /// Removes the checkpoint of a training that has ended.
@@ -117,7 +111,7 @@ fn all(directory: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 fn complete(directory: &Path) -> impl Iterator<Item = PathBuf> {
-    all(directory).filter(|path| !path.to_string_lossy().ends_with(PARTIAL))
+    all(directory).filter(|path| !path.to_string_lossy().ends_with(TEMPORARY_SUFFIX))
 }
 
 fn sections(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {

@@ -4,6 +4,7 @@
 //! in the layout of a shard. A shard consists of blocks from all over the data, so it is not stored again.
 
 use crate::{Error, Result};
+use matrixai_files::{PRIVATE, Replacement, Survives};
 use matrixai_language::tokens::{Example, Shard, ShardEntry, ShardSource, TokenDatasetError};
 use matrixai_model::WeightFile;
 use matrixai_protocol::{Hash, sha256};
@@ -92,11 +93,10 @@ impl PartHeader {
             start: 0,
         };
         header.statistics.merge_statistics(tokenized, (0, None));
-        let (json, mut file) =
-            (serde_json::to_vec(&header)?, NamedTempFile::new_in(path.with_file_name("."))?);
+        let (json, mut file) = (serde_json::to_vec(&header)?, Replacement::new(path, PRIVATE)?);
         let length = (json.len() as u32).to_le_bytes();
         [&length[..], &json, &body].iter().try_for_each(|bytes| file.write_all(bytes))?;
-        file.persist(path)?;
+        file.commit(Survives::Kill)?;
         Ok(Self { start: (length.len() + json.len()) as u64, ..header })
     }
 

@@ -2,8 +2,9 @@
 //! is the router's, and many routers serve their administration pages there to requests from
 //! inside. Containers, image pulls and bucket URLs must therefore not reach it.
 
+use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_images::Network;
-use std::{collections::VecDeque, fs, io, net::IpAddr, path::PathBuf};
+use std::{collections::VecDeque, io, net::IpAddr, path::PathBuf};
 
 /// The number of recent addresses that stay blocked. Coordinators may see different ones, and an
 /// earlier one may return.
@@ -45,8 +46,8 @@ impl PublicAddresses {
         Network::set_extra_blocked(all);
         // Replace the file atomically, so that a shim never reads a partial list.
         let Some(file) = &self.file else { return Ok(()) };
-        let next = file.with_extension("next");
-        fs::write(&next, text).and_then(|()| fs::rename(next, file))
+        let replacement = Replacement::through(file, file.with_extension("next"), ORDINARY)?;
+        replacement.commit_bytes(text.as_bytes(), Survives::Kill).map(drop)
     }
 }
 
@@ -54,6 +55,7 @@ impl PublicAddresses {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn recent_addresses_and_configured_networks_stay_blocked() {
