@@ -5,9 +5,10 @@ use crate::{
     error::Result,
     form,
     location::is_plain_key,
-    transport::{Attempt, Pinned, header, plain_etag, retrying},
+    transport::{Attempt, Pinned, plain_etag, retrying},
 };
 use jiff::Timestamp;
+use matrixai_http::{header, user_agent};
 use matrixai_proto::v1::{BucketObject, FormField, UrlSignature};
 use rusty_s3::{
     Credentials, S3Action as _, UrlStyle,
@@ -85,8 +86,7 @@ impl Bucket {
         let inner = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned())
             .map_err(|_| invalid())?;
         let uri: Uri = inner.base_url().as_str().parse().map_err(|_| invalid())?;
-        let agent = matrixai_images::user_agent(&uri)
-            .map_err(|error| BucketError::Invalid(error.to_string()))?;
+        let agent = user_agent(&uri).map_err(|error| BucketError::Invalid(error.to_string()))?;
         Ok(Self {
             inner,
             credentials: settings.credentials.clone(),

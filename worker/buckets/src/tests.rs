@@ -80,6 +80,23 @@ fn a_download_outlasts_throttling_and_resumes_where_it_was_cut() {
 }
 
 #[test]
+fn retry_after_may_be_a_date() {
+    let delay = |value: &str| {
+        let (address, _) = mock(vec![response(503, &format!("retry-after: {value}\r\n"), 0, "")]);
+        let (client, url) = (
+            Transport::guarded(&[], std::slice::from_ref(&address)),
+            format!("http://{address}/b/f"),
+        );
+        match client.call("f", (ureq::http::Method::GET, &url), &[], None) {
+            Err(transport::Attempt::Transient(_, delay)) => delay.as_secs(),
+            _ => panic!("status 503 is not transient"),
+        }
+    };
+    assert_eq!(["7", "Sun, 06 Nov 1994 08:49:37 GMT"].map(delay), [7, 0]);
+    assert!(delay("Fri, 31 Dec 9999 23:59:59 GMT") > 3_600);
+}
+
+#[test]
 fn a_changed_object_is_refused_even_if_the_server_ignores_the_condition() {
     for (changed, parts) in [
         (response(412, "", 0, ""), Vec::new()),

@@ -1,7 +1,7 @@
 //! HTTP requests to presigned URLs, with retries and resumption.
 
 use crate::{BucketError, error::Result};
-use matrixai_images::Network;
+use matrixai_http::{Network, guarded_agent, header, retry_after};
 use std::{
     fs::File,
     io::{self, Read, Seek as _},
@@ -11,7 +11,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use ureq::{
     Agent, Body, SendBody,
@@ -115,10 +115,7 @@ impl Transport {
     /// networks and the `endpoints`, each of which is `host:port`.
     #[must_use]
     pub fn guarded(open: &[Network], endpoints: &[String]) -> Self {
-        Self(matrixai_images::guarded_agent(
-            open,
-            endpoints.iter().filter_map(|of| parse_endpoint(of)).collect(),
-        ))
+        Self(guarded_agent(open, endpoints.iter().filter_map(|of| parse_endpoint(of)).collect()))
     }
 
     /// Makes one request about the object `name`, and returns the response if it is a success.
@@ -272,10 +269,6 @@ pub(crate) fn retrying<T>(
     }
 }
 
-pub(crate) fn header<'a>(response: &'a Response<Body>, name: &str) -> Option<&'a str> {
-    response.headers().get(name)?.to_str().ok()
-}
-
 pub(crate) fn plain_etag(etag: &str) -> &str {
     etag.trim_start_matches("W/").trim_matches('"')
 }
@@ -287,9 +280,7 @@ pub(crate) fn changed(name: &str) -> BucketError {
 /// Describes an error response. Only its code is quoted, because the rest may contain the signature.
 fn refusal(name: &str, response: Response<Body>) -> Attempt {
     let status = response.status().as_u16();
-    let wait = Duration::from_secs(
-        header(&response, "retry-after").and_then(|of| of.parse().ok()).unwrap_or(0),
-    );
+    let wait = retry_after(response.headers(), SystemTime::now()).unwrap_or_default();
     let mut text = String::new();
     drop(response.into_body().into_reader().take(ERROR_BYTES_MAX).read_to_string(&mut text));
     let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);

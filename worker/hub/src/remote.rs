@@ -1,10 +1,10 @@
-//! The HTTP client for the Hub, which fetches file metadata and contents. It follows redirects
-//! itself, because the Hub describes a large file in the redirect response and because the token
-//! may be sent only to the Hub's own origin.
+//! The HTTP client for the Hub, which fetches file metadata and contents.
 
 use crate::{environment, error::HubError, retry};
+use matrixai_http::{
+    HttpClient, PlainHttp, ReadMethod, RedirectPolicy, RequestError, header, is_same_origin,
+};
 use matrixai_protocol::language::HubModel;
-use matrixai_transport::proxy_for_url;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{
     fmt,
@@ -14,43 +14,22 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use ureq::{
-    Agent, Body, Proxy,
+    Body,
     http::{Response, Uri},
-    tls::{Certificate, RootCerts, TlsConfig},
 };
 
-const REDIRECTS_MAX: usize = 8;
-const CONNECT: Duration = Duration::from_secs(10);
+/// A mirror in a local network may use plain HTTP, but a request that has used HTTPS never falls back
+/// to it.
+const REDIRECTS: RedirectPolicy =
+    RedirectPolicy { redirects_max: 8, plain_http: PlainHttp::FromPlainHttp };
 /// The interval at which a retry delay checks whether the caller has cancelled.
 const PAUSE_SLICE: Duration = Duration::from_millis(100);
 /// The response header with the hash of a file that is stored on another server.
 const LINKED_TAG: &str = "x-linked-etag";
 
-/// The HTTP agent, created on the first request so that certificates are loaded only when needed.
-/// The agent has no proxy, because [`proxy`] chooses one for each request.
-static AGENT: LazyLock<Agent> = LazyLock::new(|| {
-    let system = rustls_native_certs::load_native_certs().certs;
-    let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-    #[allow(
-        deprecated,
-        reason = "ring has no post-quantum key exchange, and is our only crypto library"
-    )]
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    Agent::config_builder()
-        .tls_config(tls.build())
-        .proxy(None)
-        .user_agent(concat!("matrixai/", env!("CARGO_PKG_VERSION")))
-        .accept_encoding("identity")
-        .http_status_as_error(false)
-        .max_redirects(0)
-        .timeout_resolve(Some(CONNECT))
-        .timeout_connect(Some(CONNECT))
-        .timeout_per_read(Some(environment::read_timeout()))
-        .build()
-        .into()
-});
+/// The HTTP client, created on the first request so that certificates are loaded only when needed.
+static CLIENT: LazyLock<HttpClient> =
+    LazyLock::new(|| HttpClient::unrestricted(REDIRECTS, Some(environment::read_timeout())));
 
 #[derive(Clone)]
 pub(crate) struct Remote {
@@ -168,7 +147,7 @@ impl Remote {
     ) -> Result<Response<Body>, HubError> {
         let (mut retries, mut waited) = (0, Duration::ZERO);
         loop {
-            let response = self.send_once(url.to_owned(), request)?;
+            let response = self.send_once(url, request)?;
             let status = response.status();
             if !retry::is_transient(status.as_u16()) {
                 return Ok(response);
@@ -210,50 +189,37 @@ impl Remote {
 
     /// Sends a request and follows redirects. The returned response is a success, describes a
     /// linked file, or has a transient status.
-    fn send_once(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
+    fn send_once(&self, url: &str, request: Request) -> Result<Response<Body>, HubError> {
         if self.offline {
             return Err(HubError::Unreachable("HF_HUB_OFFLINE is set".to_owned()));
         }
-        for _ in 0..=REDIRECTS_MAX {
-            let mut call = match request {
-                Request::Head => AGENT.head(&url),
-                Request::From(0) => AGENT.get(&url),
-                Request::From(byte) => AGENT.get(&url).header("range", format!("bytes={byte}-")),
-                Request::Part(first, last) => {
-                    AGENT.get(&url).header("range", format!("bytes={first}-{last}"))
-                }
-            };
-            if let Some(token) =
-                self.token.as_ref().filter(|_| origin(&url) == origin(&self.endpoint))
-            {
-                call = call.header("authorization", format!("Bearer {token}"));
-            }
-            let call = call.config().proxy(proxy(&url)?).build();
-            let response = call.call().map_err(|error| match error {
-                ureq::Error::BadUri(_) => invalid_url(),
-                error => HubError::Unreachable(error.to_string()),
-            })?;
-            let described = matches!(request, Request::Head)
-                && [LINKED_TAG, "x-linked-size"]
-                    .iter()
-                    .all(|name| header(&response, name).is_some());
-            match (response.status().as_u16(), header(&response, "location")) {
-                (200 | 206, _) => return Ok(response),
-                (300..=399, _) if described => return Ok(response),
-                (300..=399, Some(path)) if path.starts_with('/') => {
-                    url = format!("{}{path}", origin(&url))
-                }
-                (300..=399, Some(elsewhere)) => url = elsewhere.to_owned(),
-                (status, _) if retry::is_transient(status) => return Ok(response),
-                (401 | 403 | 451, _) => return Err(HubError::Denied),
-                (404 | 410, _) => return Err(HubError::Missing),
-                (416, _) => return Err(HubError::HashMismatch),
-                _ => {
-                    return Err(HubError::Unreachable(format!("it answers {}", response.status())));
-                }
-            }
+        let url: Uri = url.parse().map_err(|_| invalid_url())?;
+        let (method, range) = match request {
+            Request::Head => (ReadMethod::Head, None),
+            Request::From(0) => (ReadMethod::Get, None),
+            Request::From(byte) => (ReadMethod::Get, Some(format!("bytes={byte}-"))),
+            Request::Part(first, last) => (ReadMethod::Get, Some(format!("bytes={first}-{last}"))),
+        };
+        let range = range.as_deref().map(|range| ("range", range));
+        let is_hub = self.endpoint.parse().is_ok_and(|hub| is_same_origin(&hub, &url));
+        let bearer = self.token.as_ref().filter(|_| is_hub).map(|token| format!("Bearer {token}"));
+        // The Hub describes a large file in the redirect to it, which therefore is not followed.
+        let is_description = |response: &Response<Body>| {
+            matches!(request, Request::Head)
+                && [LINKED_TAG, "x-linked-size"].iter().all(|name| header(response, name).is_some())
+        };
+        let sent =
+            CLIENT.request((method, &url), bearer.as_deref(), range.as_slice(), is_description);
+        let response = sent.map_err(request_error)?.response;
+        match response.status().as_u16() {
+            200 | 206 => Ok(response),
+            300..=399 if is_description(&response) => Ok(response),
+            status if retry::is_transient(status) => Ok(response),
+            401 | 403 | 451 => Err(HubError::Denied),
+            404 | 410 => Err(HubError::Missing),
+            416 => Err(HubError::HashMismatch),
+            _ => Err(HubError::Unreachable(format!("it answers {}", response.status()))),
         }
-        Err(HubError::Unreachable(format!("the hub redirects more than {REDIRECTS_MAX} times")))
     }
 }
 
@@ -266,12 +232,17 @@ impl fmt::Debug for Remote {
     }
 }
 
-/// Returns the proxy for a URL, by the same rules as for connections to coordinators.
-fn proxy(url: &str) -> Result<Option<Proxy>, HubError> {
-    let unusable = |error: &dyn fmt::Display| HubError::Unreachable(error.to_string());
-    let chosen = proxy_for_url(&url.parse::<Uri>().map_err(|_| invalid_url())?);
-    let chosen = chosen.map_err(|error| unusable(&error))?;
-    chosen.map(|url| Proxy::new(&url)).transpose().map_err(|error| unusable(&error))
+fn request_error(error: RequestError) -> HubError {
+    HubError::Unreachable(match error {
+        RequestError::Unreachable { error: ureq::Error::BadUri(_), .. } => return invalid_url(),
+        RequestError::TooManyRedirects { redirects_max, .. } => {
+            format!("the hub redirects more than {redirects_max} times")
+        }
+        RequestError::InsecureRedirect { .. } => {
+            format!("{error}: report this to the hub's operator")
+        }
+        RequestError::Unreachable { .. } | RequestError::Proxy(_) => error.to_string(),
+    })
 }
 
 /// Encodes a text as one segment of a URL's path.
@@ -286,13 +257,4 @@ fn invalid_url() -> HubError {
 
 pub(crate) fn is_commit(revision: &str) -> bool {
     revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn header<'a>(response: &'a Response<Body>, name: &str) -> Option<&'a str> {
-    response.headers().get(name)?.to_str().ok()
-}
-
-/// Returns a URL's scheme, host and port, which is everything before the third slash.
-fn origin(url: &str) -> &str {
-    url.match_indices('/').nth(2).map_or(url, |(end, _)| &url[..end])
 }

@@ -1,5 +1,6 @@
 //! Decides whether a request that the Hub rejected is retried, and after what delay.
 
+use matrixai_http::retry_after;
 use std::time::{Duration, SystemTime};
 use ureq::http::HeaderMap;
 
@@ -27,13 +28,9 @@ pub(crate) fn pause(
     now: SystemTime,
 ) -> Duration {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let retry_after = text("retry-after").and_then(|value| match value.trim().parse() {
-        Ok(seconds) => Some(Duration::from_secs(seconds)),
-        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(now).ok(),
-    });
     // The hub sends `RateLimit` with every response, but it explains only a 429.
     let reset = text("ratelimit").filter(|_| status == 429).and_then(until_reset);
-    (first * (1 << retries.min(3))).max(retry_after.max(reset).unwrap_or_default())
+    (first * (1 << retries.min(3))).max(retry_after(headers, now).max(reset).unwrap_or_default())
 }
 
 /// Returns the time until every exhausted quota is renewed. The header lists quotas such as

@@ -68,6 +68,26 @@ impl Server {
     }
 }
 
+/// Starts an HTTPS server that always gives `reply`. Returns its URL and its certificate in PEM.
+fn serve_tls(reply: String) -> (String, String) {
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let connection = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
+            let mut stream = rustls::StreamOwned::new(connection, socket);
+            let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
+            lines.take_while(|line| !line.is_empty()).for_each(drop);
+            let _ = stream.write_all(reply.as_bytes()).and_then(|()| stream.flush());
+        }
+    });
+    (url, own.cert.pem())
+}
+
 fn model() -> HubModel {
     HubModel { name: "some/model".to_owned(), revision: "main".to_owned() }
 }
@@ -253,6 +273,41 @@ fn the_token_stays_with_the_hub() {
     assert!(server.blob(TEXT).is_file() && !revision.is_public("model.safetensors"));
     assert_eq!((store.request_count("/x"), store.request_count("secret")), (1, 0));
     assert!(!format!("{hub:?} {revision:?}").contains("secret"));
+}
+
+#[test]
+fn a_location_without_a_scheme_names_another_host_that_gets_no_token() {
+    let store = Server::new(|_| answer(200, "", TEXT));
+    let location = format!("location: {}/x\r\n", store.url.trim_start_matches("http:"));
+    let server = Server::new(move |_| answer(302, &location, ""));
+    let mut hub = server.hub();
+    hub.remote.token = Some("secret".to_owned());
+    assert_eq!(hub.pinned(&model(), &file(TEXT), &mut |_| true).unwrap(), TEXT.as_bytes());
+    assert_eq!([server.request_count("get "), server.request_count("secret")], [1, 1]);
+    assert_eq!([store.request_count("get /x "), store.request_count("secret")], [1, 0]);
+}
+
+/// The test runs itself again, because only the environment can name the certificate to trust.
+#[test]
+fn a_redirect_from_https_to_http_is_refused() {
+    if let Ok(endpoint) = std::env::var("MATRIXAI_TEST_ENDPOINT") {
+        let cache = TempDir::new().unwrap();
+        let hub = Hub::new(&endpoint, cache.path().to_owned());
+        let error = hub.pinned(&model(), &file(TEXT), &mut |_| true).unwrap_err().to_string();
+        assert!(error.contains("127.0.0.1 redirects to an address that is not https"), "{error}");
+        return;
+    }
+    let plain = Server::new(|_| answer(200, "", TEXT));
+    let redirect = answer(302, &format!("location: {}/x\r\n", plain.url), "");
+    let (endpoint, certificate) = serve_tls(redirect);
+    let trusted = plain.cache.path().join("trusted.pem");
+    fs::write(&trusted, certificate).unwrap();
+    let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+    again.args(["--exact", "tests::a_redirect_from_https_to_http_is_refused"]).env_clear();
+    again.env("MATRIXAI_TEST_ENDPOINT", endpoint).env("SSL_CERT_FILE", trusted);
+    let output = String::from_utf8(again.output().unwrap().stdout).unwrap();
+    assert!(output.contains("1 passed"), "{output}");
+    assert_eq!(plain.request_count("get "), 0);
 }
 
 #[test]

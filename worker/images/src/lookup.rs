@@ -6,12 +6,13 @@ use crate::{
     credentials::{self, Credentials},
     digest::{self, Digest},
     error::ImageError,
-    http::Http,
+    http::REDIRECTS,
     manifest::{self, Part, ResolvedImage},
     name::ImageName,
     registry::{Registry, RetryPolicy},
     retry::{Cause, Failure, RetrySleep},
 };
+use matrixai_http::HttpClient;
 use std::{cell::Cell, path::PathBuf, sync::Arc};
 
 /// The options with which a user's client queries registries.
@@ -59,7 +60,7 @@ impl Lookup {
         let connect = |credentials: Option<Credentials>, retry_policy| {
             Registry::new(
                 &name.repository,
-                Http::unrestricted(),
+                HttpClient::unrestricted(REDIRECTS, None),
                 credentials,
                 self.pause.clone(),
                 retry_policy,

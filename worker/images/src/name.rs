@@ -4,6 +4,7 @@ use crate::{
     digest::{self, Digest},
     error::{ImageError, fail, quoted},
 };
+use matrixai_http::is_loopback;
 use std::net::{IpAddr, Ipv6Addr};
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
@@ -132,10 +133,6 @@ pub(crate) fn address(host: &str) -> Option<IpAddr> {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
         None => host.parse().ok().map(IpAddr::V4),
     }
-}
-
-pub(crate) fn is_loopback(host: &str) -> bool {
-    host == "localhost" || address(host).is_some_and(|address| address.to_canonical().is_loopback())
 }
 
 #[cfg(test)]

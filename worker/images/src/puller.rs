@@ -4,12 +4,12 @@
 use crate::{
     digest::Digest,
     error::{ImageError, fail, quoted},
-    http::{self, AddressGuard, Http},
+    http::REDIRECTS,
     name::{self, Repository},
-    network::Network,
     registry::{Registry, RetryPolicy},
     retry::RetrySleep,
 };
+use matrixai_http::{AddressGuard, HttpClient, Network, endpoint};
 use std::io::Read;
 
 /// The worker's registry client. It is anonymous and never uses a proxy, whose DNS lookups could
@@ -32,7 +32,7 @@ impl Puller {
             .filter_map(|registry| {
                 Repository { registry: registry.clone(), name: String::new() }.origin().parse().ok()
             })
-            .map(|url| http::endpoint(&url))
+            .map(|url| endpoint(&url))
             // Exempt only `localhost` and IP literals, which the owner chose. Whoever controls a
             // DNS name could point it anywhere.
             .filter(|(host, _)| host == "localhost" || name::address(host).is_some())
@@ -72,7 +72,7 @@ impl Puller {
             );
         }
         let repository = Repository { registry, name: repository.name.clone() };
-        let http = Http::guarded(self.guard.clone());
+        let http = HttpClient::guarded(REDIRECTS, self.guard.clone());
         Registry::new(&repository, http, None, self.pause.clone(), RetryPolicy::Full)?
             .blob(digest, bytes)
     }

@@ -5,11 +5,12 @@ use crate::{
     credentials::Credentials,
     digest::{self, Digest},
     error::{ImageError, fail},
-    http::{self, Http, HttpResponse, Method},
+    http::REDIRECTS,
     manifest::DOCUMENT_BYTES_MAX,
     name::Repository,
-    retry::{self, Backoff, Cause, Failure, RETRIES_MAX, RetrySleep},
+    retry::{Backoff, Cause, Failure, RETRIES_MAX, RetrySleep},
 };
+use matrixai_http::{HttpClient, HttpResponse, ReadMethod, header, is_public, retry_after};
 use std::{
     collections::BTreeMap,
     io::{self, Read},
@@ -34,7 +35,7 @@ const UNREACHED_RETRIES_MAX: u32 = 2;
 
 pub(crate) struct Registry {
     repository: Repository,
-    http: Http,
+    http: HttpClient,
     credentials: Option<Credentials>,
     pause: RetrySleep,
     retry_policy: RetryPolicy,
@@ -67,7 +68,7 @@ struct Download {
 impl Registry {
     pub(crate) fn new(
         repository: &Repository,
-        http: Http,
+        http: HttpClient,
         credentials: Option<Credentials>,
         pause: RetrySleep,
         retry_policy: RetryPolicy,
@@ -86,7 +87,7 @@ impl Registry {
     }
 
     pub(crate) fn is_public(&self) -> bool {
-        self.url("").is_ok_and(|url| http::is_public(&url))
+        self.url("").is_ok_and(|url| is_public(&url))
     }
 
     /// Resolves a tag or digest with a HEAD request, which Docker Hub does not count as a pull.
@@ -94,10 +95,11 @@ impl Registry {
     /// that the image is private or missing.
     pub(crate) fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, Failure> {
         match self.retrying(|| {
-            self.request(Method::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])
+            self.request(ReadMethod::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])
         }) {
-            Ok(response) => Ok(http::header(&response, "docker-content-digest")
-                .and_then(|it| digest::parse(it).ok())),
+            Ok(response) => {
+                Ok(header(&response, "docker-content-digest").and_then(|it| digest::parse(it).ok()))
+            }
             Err(failure) if failure.is_transient() => Err(failure),
             Err(_) => Ok(None),
         }
@@ -107,7 +109,7 @@ impl Registry {
     pub(crate) fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
         self.retrying(|| {
             self.document(self.request(
-                Method::Get,
+                ReadMethod::Get,
                 "manifests",
                 version,
                 &[("accept", MANIFEST_TYPES)],
@@ -118,7 +120,7 @@ impl Registry {
     /// Fetches an image configuration. The caller verifies it.
     pub(crate) fn config(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
         self.retrying(|| {
-            self.document(self.request(Method::Get, "blobs", &digest::text(digest), &[])?)
+            self.document(self.request(ReadMethod::Get, "blobs", &digest::text(digest), &[])?)
         })
     }
 
@@ -175,13 +177,13 @@ impl Registry {
         let range = format!("bytes={from}-");
         let headers = [("range", range.as_str())];
         let response = self.request(
-            Method::Get,
+            ReadMethod::Get,
             "blobs",
             &digest::text(digest),
             if from == 0 { &[] } else { &headers },
         )?;
         let start = match response.status().as_u16() {
-            206 => http::header(&response, "content-range").and_then(|range| {
+            206 => header(&response, "content-range").and_then(|range| {
                 range.strip_prefix("bytes ")?.split('-').next()?.parse::<u64>().ok()
             }),
             _ => Some(0),
@@ -204,7 +206,7 @@ impl Registry {
 
     fn request(
         &self,
-        method: Method,
+        method: ReadMethod,
         kind: &str,
         version: &str,
         headers: &[(&str, &str)],
@@ -214,7 +216,7 @@ impl Registry {
             || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lock_authorization().clone();
         let HttpResponse { mut response, same_origin: own } =
-            self.http.request(method, &url, known.as_deref(), headers)?;
+            self.http.request((method, &url), known.as_deref(), headers, |_| false)?;
         self.has_answered.store(true, Ordering::Relaxed);
         // A 401 also occurs when a token has expired. A challenge from another host is ignored,
         // because it could phish for the password.
@@ -222,7 +224,8 @@ impl Registry {
             && response.status() == 401
             && let Some(fresh) = self.authorize(&url, &response)?
         {
-            response = self.http.request(method, &url, Some(&fresh), headers)?.response;
+            response =
+                self.http.request((method, &url), Some(&fresh), headers, |_| false)?.response;
             *lock_authorization() = Some(fresh);
         }
         self.check_status(response, version)
@@ -249,13 +252,13 @@ impl Registry {
                 ("client_id", "matrixai"),
                 ("refresh_token", token),
             ]);
-            self.http.post(&http::follow(url, realm)?, &fields)?
+            self.http.post(&REDIRECTS.follow(url, realm)?, &fields)?
         } else {
             let query: Vec<_> =
                 fields.iter().map(|(name, value)| format!("{name}={}", escaped(value))).collect();
             let separator = if realm.contains('?') { '&' } else { '?' };
-            let realm = http::follow(url, &format!("{realm}{separator}{}", query.join("&")))?;
-            self.http.request(Method::Get, &realm, basic.as_deref(), &[])?.response
+            let realm = REDIRECTS.follow(url, &format!("{realm}{separator}{}", query.join("&")))?;
+            self.http.request((ReadMethod::Get, &realm), basic.as_deref(), &[], |_| false)?.response
         };
         if matches!(response.status().as_u16(), 400..=404) {
             return Ok(None);
@@ -314,8 +317,7 @@ impl Registry {
             }
             _ => (Cause::Permanent, format!("{}: check that it is a registry", answers())),
         };
-        let retry_after = http::header(&response, "retry-after")
-            .and_then(|it| retry::retry_after(it, SystemTime::now()));
+        let retry_after = retry_after(response.headers(), SystemTime::now());
         Err(Failure { retry_after, ..Failure::new(cause, text) })
     }
 
@@ -439,7 +441,7 @@ mod tests {
     #[test]
     fn locations_are_followed_but_never_down_to_plain_http() {
         let from = "https://a.example/v2/x".parse().unwrap();
-        let follow = |location| http::follow(&from, location).ok().map(|url| url.to_string());
+        let follow = |location| REDIRECTS.follow(&from, location).ok().map(|url| url.to_string());
         assert_eq!(follow("y?z").unwrap(), "https://a.example/v2/y?z");
         assert_eq!(follow("//b.example/y").unwrap(), "https://b.example/y");
         assert_eq!(
@@ -453,7 +455,7 @@ mod tests {
         #[test]
         fn no_header_panics(text in "(realm|https:|[=,\"\\\\ é/?@:a]){0,16}") {
             bearer(&format!("Bearer {text}"));
-            let _ = http::follow(&"https://a.example/b".parse().unwrap(), &text);
+            let _ = REDIRECTS.follow(&"https://a.example/b".parse().unwrap(), &text);
         }
     }
 }

@@ -1,12 +1,7 @@
 //! The retry policy for registry requests: which failures are retried, and with what backoff.
 
 use crate::error::ImageError;
-use std::{
-    fmt, io,
-    sync::Arc,
-    thread,
-    time::{Duration, SystemTime},
-};
+use std::{fmt, io, sync::Arc, thread, time::Duration};
 
 /// The delay before the first retry. It doubles each time, so six retries wait 31.5 s in total.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
@@ -110,29 +105,5 @@ impl Backoff {
         self.retries += 1;
         self.waited = self.waited.saturating_add(time);
         self.waited <= WAITING_MAX && (pause.0)(time, &failure.error)
-    }
-}
-
-/// Parses a `Retry-After` header, which is a number of seconds or a date (RFC 9110, section
-/// 10.2.3).
-pub(crate) fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
-    match header.trim().parse() {
-        Ok(seconds) => Some(Duration::from_secs(seconds)),
-        Err(_) => httpdate::parse_http_date(header.trim()).ok()?.duration_since(now).ok(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let read = |header| {
-            retry_after(header, SystemTime::UNIX_EPOCH + Duration::from_secs(10))
-                .map(|it| it.as_secs())
-        };
-        assert_eq!([" 7", "Thu, 01 Jan 1970 00:01:00 GMT"].map(read), [Some(7), Some(50)]);
-        assert_eq!(["Thu, 01 Jan 1970 00:00:01 GMT", "-1", "soon", ""].map(read), [None; 4]);
     }
 }

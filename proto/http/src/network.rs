@@ -1,7 +1,7 @@
 //! The networks that untrusted jobs must not reach through this host: the special-purpose ranges
 //! (RFC 6890) and the host's own routes.
 
-use crate::error::{ImageError, quoted};
+use crate::error::InvalidNetworkSetting;
 use std::{
     fmt, fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -38,6 +38,8 @@ const ALWAYS_BLOCKED: [&str; 22] = [
 const OWN_PREFIX_BITS_MIN: u8 = 2;
 /// The prefix length of IPv4-mapped IPv6 addresses.
 const MAPPED_BITS: u8 = 96;
+/// The maximum number of characters of an invalid network that an error quotes.
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// The networks set by [`Network::set_extra_blocked`]. Like the routes, they describe the host, so
 /// the list is process-wide.
@@ -104,9 +106,9 @@ impl Network {
 }
 
 impl FromStr for Network {
-    type Err = ImageError;
+    type Err = InvalidNetworkSetting;
 
-    fn from_str(text: &str) -> Result<Self, ImageError> {
+    fn from_str(text: &str) -> Result<Self, InvalidNetworkSetting> {
         let network = match text.split_once('/') {
             Some((address, bits)) => address.parse().ok().zip(bits.parse().ok()),
             None => text
@@ -115,9 +117,9 @@ impl FromStr for Network {
                 .map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
         };
         network.and_then(|(address, bits)| Self::new(address, bits)).ok_or_else(|| {
-            ImageError(format!(
-                "{} is not a valid network: write one address, or a range like 10.0.0.0/8",
-                quoted(text)
+            InvalidNetworkSetting(format!(
+                "{:?} is not a valid network: write one address, or a range like 10.0.0.0/8",
+                text.chars().take(QUOTED_CHARS_MAX).collect::<String>()
             ))
         })
     }
