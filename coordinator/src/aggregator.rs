@@ -26,7 +26,7 @@ mod tests;
 pub(crate) use connection::Attachment;
 
 use crate::telemetry::Metrics;
-use gradient::{CodingPool, Workspace};
+use gradient::{CodingPool, GradientContext};
 use job::Request;
 use matrixai_proto::{envelope::Signer, v1::TrainingProgress};
 use matrixai_state::{ids::JobId, steps::StepJob};
@@ -97,10 +97,10 @@ impl Aggregator {
             )));
         }
         let (pool, metrics) = (Arc::clone(&self.pool), Arc::clone(&self.metrics));
-        let workspace = Workspace::new(&job, pool, self.storage.for_job(), metrics);
+        let context = GradientContext::new(&job, pool, self.storage.for_job(), metrics);
         let (view, views) = watch::channel(Some((index, job)));
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(job::run((id, Arc::clone(&self.signer)), Arc::new(workspace), views, inbox));
+        tokio::spawn(job::run((id, Arc::clone(&self.signer)), Arc::new(context), views, inbox));
         let handle = JobHandle { view, requests };
         jobs.insert(id, handle.clone());
         Ok((handle, true))

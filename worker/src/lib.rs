@@ -79,7 +79,7 @@ use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
 use ready::{print_ready, write_ready_file};
 use run::{
-    ArrayEnv, ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, Workspace,
+    ArrayEnv, ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, WorkArea,
 };
 use sealer::Sealer;
 use self_test::tested_kernels;
@@ -294,14 +294,14 @@ async fn run_worker(
         Arc::clone(&tenants)
             .clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)),
     );
-    let workspace = Workspace::open(
+    let work_area = WorkArea::open(
         data.join("programs"),
         (cores, inventory.ram_bytes),
         &task_gpus,
         &resources,
     )?;
     let containers =
-        ContainerHost::open(&config, &data, &workspace, &task_gpus, &devices.visible).await;
+        ContainerHost::open(&config, &data, &work_area, &task_gpus, &devices.visible).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
     let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));
@@ -315,7 +315,7 @@ async fn run_worker(
         trainings,
         players: Arc::default(),
         tenants,
-        workspace,
+        work_area,
         leases: Leases::default(),
         recorder: Recorder::default(),
         counters: metrics_endpoint.counters(),
@@ -399,7 +399,7 @@ async fn run_worker(
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(v1::Welcome::default());
-    let (tasks, meshes) = (env.workspace.running_tasks(), Arc::clone(&arrays.meshes));
+    let (tasks, meshes) = (env.work_area.running_tasks(), Arc::clone(&arrays.meshes));
     let streams = TaskStreams::new(
         tasks,
         (meshes, Arc::clone(&arrays.swarms)),
@@ -444,7 +444,7 @@ async fn run_worker(
             confirmer,
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
-            live_output: env.workspace.live_output(),
+            live_output: env.work_area.live_output(),
             keys: env.keys.clone(),
             streams: Arc::clone(&streams),
             containers: Arc::clone(&arrays.containers),

@@ -112,7 +112,7 @@ impl Sources {
             "standing",
             statuses,
         );
-        let free = env.workspace.spare_capacity().cores;
+        let free = env.work_area.spare_capacity().cores;
         let cores = [("free", free.into()), ("taken", joined.cores.saturating_sub(free).into())];
         sheet.add_labelled(
             "matrixai_worker_task_cores",

@@ -29,7 +29,7 @@ pub(crate) use array::{
     listed_files::merge as merge_listings,
     live_output::LiveOutput,
     records::Recorder,
-    workspace::Workspace,
+    work_area::WorkArea,
 };
 pub(crate) use job::RunnerEnv;
 pub(crate) use language::TrainingStore;
@@ -80,7 +80,7 @@ impl Runners {
         mailbox: Mailbox,
         clock: Arc<Clock>,
     ) -> Self {
-        let (since_ms, after_crash) = (clock.now_ms(), env.workspace.take_crash_flag());
+        let (since_ms, after_crash) = (clock.now_ms(), env.work_area.take_crash_flag());
         Self {
             env,
             arrays,
@@ -127,7 +127,7 @@ impl Runners {
             key: assignment.key.as_str().into(),
             cancel,
             worker_start,
-            as_nobody: self.env.workspace.as_nobody(),
+            as_nobody: self.env.work_area.as_nobody(),
         };
         let arrays = Arc::clone(&self.arrays);
         tokio::spawn(async move {
@@ -161,7 +161,7 @@ impl Runners {
 
     /// Returns the capacity of this machine that array tasks are not using.
     pub(crate) fn spare_capacity(&self) -> v1::DeclareRoom {
-        self.env.workspace.spare_capacity()
+        self.env.work_area.spare_capacity()
     }
 
     /// Cancels the async task (runner) that carries out this assignment.

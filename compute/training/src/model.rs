@@ -37,7 +37,7 @@ pub(crate) struct Net {
 
 /// The activations saved for the backward pass, and reusable scratch buffers.
 #[derive(Debug, Default)]
-pub(crate) struct Workspace {
+pub(crate) struct PassBuffers {
     /// The outputs of each layer as `[row][out]`: activations after ReLU, and for the last layer
     /// the logits (later the probabilities).
     outputs: Vec<Vec<f32>>,
@@ -95,22 +95,22 @@ impl Net {
     }
 
     /// Runs the forward pass on row-major features. The logits are then available from
-    /// `workspace.logits()`.
+    /// `buffers.logits()`.
     pub(crate) fn forward(
         &self,
         rows: &[f32],
-        workspace: &mut Workspace,
+        buffers: &mut PassBuffers,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        workspace.outputs.resize_with(self.layers.len(), Vec::new);
+        buffers.outputs.resize_with(self.layers.len(), Vec::new);
         let last = self.layers.len() - 1;
         for (l, layer) in self.layers.iter().enumerate() {
-            let (before, after) = workspace.outputs.split_at_mut(l);
+            let (before, after) = buffers.outputs.split_at_mut(l);
             let inputs = before.last().map_or(rows, Vec::as_slice);
             let outputs = &mut after[0];
             outputs.resize(inputs.len() / layer.inputs * layer.outputs, 0.0);
             let x = Matrix::new(inputs, layer.inputs);
-            gemm(x, &layer.weights, layer.outputs, outputs, &mut workspace.scratch, meter)?;
+            gemm(x, &layer.weights, layer.outputs, outputs, &mut buffers.scratch, meter)?;
             add_bias(outputs, &layer.bias);
             if l < last {
                 relu(outputs);
@@ -125,17 +125,17 @@ impl Net {
         &self,
         rows: &[f32],
         labels: &Labels,
-        workspace: &mut Workspace,
+        buffers: &mut PassBuffers,
         gradients: &mut Net,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        let Workspace {
+        let PassBuffers {
             outputs,
             output_gradients,
             output_gradients_transposed,
             input_gradients_transposed,
             scratch,
-        } = workspace;
+        } = buffers;
         loss_gradients(outputs.last_mut().expect("a net has layers"), labels, output_gradients);
         for (l, layer) in self.layers.iter().enumerate().rev() {
             let inputs = if l == 0 { rows } else { &outputs[l - 1] };
@@ -200,7 +200,7 @@ impl Net {
     }
 }
 
-impl Workspace {
+impl PassBuffers {
     /// Returns the last layer's outputs as `[row][class]`.
     pub(crate) fn logits(&self) -> &[f32] {
         self.outputs.last().map_or(&[], Vec::as_slice)
@@ -314,12 +314,12 @@ fn outputs(
 ) -> Result<(), Stopped> {
     let net = Net::from_weights(spec, weights);
     let mut meter = Meter::new(throttle);
-    let mut workspace = Workspace::default();
+    let mut buffers = PassBuffers::default();
     for from in (0..rows.len()).step_by(ACCURACY_ROWS) {
         let to = rows.len().min(from + ACCURACY_ROWS);
-        net.forward(rows.block(from, to), &mut workspace, &mut meter)?;
+        net.forward(rows.block(from, to), &mut buffers, &mut meter)?;
         (from..to)
-            .zip(workspace.logits().chunks_exact(spec.perceptron().classes as usize))
+            .zip(buffers.logits().chunks_exact(spec.perceptron().classes as usize))
             .for_each(|(row, logits)| on_row(row, logits));
     }
     Ok(())

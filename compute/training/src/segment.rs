@@ -14,7 +14,7 @@ use matrixai_protocol::training::{merkle_root, trace_leaf};
 use crate::Context;
 use crate::dataset::{Dataset, Labels};
 use crate::math::millionths;
-use crate::model::{Net, Workspace};
+use crate::model::{Net, PassBuffers};
 use crate::throttle::{Meter, Stopped, ThrottleFn};
 use crate::weights::Weights;
 
@@ -151,7 +151,7 @@ struct Sgd {
     net: Net,
     momentum: Net,
     gradients: Net,
-    workspace: Workspace,
+    buffers: PassBuffers,
     sums: Vec<f32>,
     parameters: u64,
     batch: u32,
@@ -168,7 +168,7 @@ impl Sgd {
             net: Net::from_weights(spec, theta),
             momentum: Net::zeros(spec),
             gradients: Net::zeros(spec),
-            workspace: Workspace::default(),
+            buffers: PassBuffers::default(),
             sums: Vec::new(),
             parameters: spec.parameters(),
             batch: spec.batch,
@@ -203,8 +203,8 @@ impl Sgd {
         labels: &Labels,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        self.net.forward(features, &mut self.workspace, meter)?;
-        self.net.backward(features, labels, &mut self.workspace, &mut self.gradients, meter)?;
+        self.net.forward(features, &mut self.buffers, meter)?;
+        self.net.backward(features, labels, &mut self.buffers, &mut self.gradients, meter)?;
         let scale = self.clip_scale();
         let (rate, mu, decay) = (self.rate, self.mu, self.decay);
         self.net.update_with(

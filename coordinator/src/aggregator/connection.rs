@@ -4,7 +4,7 @@
 //! A stream holds at most one unfinished share or restored total, and a few outgoing blocks.
 
 use super::{
-    gradient::{Assembly, CodedGradient, Workspace, storage_error},
+    gradient::{Assembly, CodedGradient, GradientContext, storage_error},
     retained::{RetainedSteps, SummedStep},
     storage::SpillFile,
 };
@@ -72,7 +72,7 @@ pub(super) enum Report {
 pub(super) struct Connection {
     /// The number that distinguishes this stream from the job's others.
     pub(super) id: u64,
-    pub(super) workspace: Arc<Workspace>,
+    pub(super) context: Arc<GradientContext>,
     pub(super) control: watch::Receiver<Control>,
     pub(super) steps: watch::Receiver<RetainedSteps>,
     pub(super) reports: mpsc::Sender<(u64, Report)>,
@@ -124,7 +124,7 @@ impl Attachment {
         let Self { machine, attach, inbound, outbound } = self;
         // The slot for the final status is reserved first, because the member may stop reading.
         if let Ok(slot) = outbound.reserve().await {
-            let restored_spill = connection.workspace.storage.spill_file();
+            let restored_spill = connection.context.storage.spill_file();
             let (share, restoring, mut control) = (None, None, connection.control.clone());
             let reader = Reader {
                 connection: connection.clone(),
@@ -202,16 +202,16 @@ impl Connection {
             CompletedStep { signature: summed.signature.clone(), ..(&summed.record).into() };
         send(outbound, Outgoing::Completed(completed)).await?;
         for (index, block) in summed.total.iter().enumerate() {
-            let data = if summed.senders.get(index / self.workspace.blocks()) == Some(&self.id) {
+            let data = if summed.senders.get(index / self.context.blocks()) == Some(&self.id) {
                 // An empty block tells the member to use its own copy.
                 Vec::new()
             } else if let Some(data) = block.cached() {
                 data
             } else {
                 let block = Arc::clone(block);
-                self.workspace.blocking(move |_| block.read()).await.map_err(storage_error)?
+                self.context.blocking(move |_| block.read()).await.map_err(storage_error)?
             };
-            self.workspace.metrics.gradient_sent_bytes.inc_by(data.len() as u64);
+            self.context.metrics.gradient_sent_bytes.inc_by(data.len() as u64);
             let (step, index) = (summed.record.step, index as u32);
             send(outbound, Outgoing::Block(GradientBlock { step, generation: 0, index, data }))
                 .await?;
@@ -258,16 +258,16 @@ impl Reader {
     }
 
     async fn add_block(&mut self, block: GradientBlock) -> Result<Option<Report>, Status> {
-        let (workspace, bytes) = (&self.connection.workspace, block.data.len());
-        workspace.metrics.gradient_received_bytes.inc_by(bytes as u64);
+        let (context, bytes) = (&self.connection.context, block.data.len());
+        context.metrics.gradient_received_bytes.inc_by(bytes as u64);
         if let Some((record, signature, mut total)) = self.restoring.take() {
-            total.add(workspace, block).await?;
+            total.add(context, block).await?;
             self.connection.report(Report::Restoring(bytes)).await?;
             if !total.is_complete() {
                 self.restoring = Some((record, signature, total));
                 return Ok(None);
             }
-            let total = total.finish(workspace, workspace.batch as usize, &record.total)?;
+            let total = total.finish(context, context.batch as usize, &record.total)?;
             return Ok(Some(Report::Restored(SummedStep {
                 record,
                 total,
@@ -280,19 +280,19 @@ impl Reader {
             return Ok(None);
         }
         self.share.take_if(|(of, _)| *of != generation);
-        let begin = || (generation, Assembly::new(workspace, 1, workspace.storage.spill_file()));
-        self.share.get_or_insert_with(begin).1.add(workspace, block).await?;
+        let begin = || (generation, Assembly::new(context, 1, context.storage.spill_file()));
+        self.share.get_or_insert_with(begin).1.add(context, block).await?;
         Ok(Some(Report::Block(generation)))
     }
 
     fn finish_share(&mut self, end: ShareEnd) -> Result<Option<Report>, Status> {
-        let (workspace, generation) = (&self.connection.workspace, end.generation);
+        let (context, generation) = (&self.connection.context, end.generation);
         if !self.connection.is_current(end.step, generation) {
             return Ok(None);
         }
         let record = end.share.and_then(|share| ShareRecord::try_from(share).ok());
         let record = record
-            .filter(|record| record.machine == self.machine.0 && record.is_valid(workspace.batch))
+            .filter(|record| record.machine == self.machine.0 && record.is_valid(context.batch))
             .ok_or_else(|| {
                 Status::invalid_argument("the share's record is malformed or names another machine")
             })?;
@@ -300,23 +300,20 @@ impl Reader {
             .share
             .take_if(|(of, _)| *of == generation)
             .ok_or_else(|| Status::invalid_argument("the share has no blocks"))?;
-        let sum = sum.finish(workspace, record.examples.len(), &record.sum)?;
+        let sum = sum.finish(context, record.examples.len(), &record.sum)?;
         Ok(Some(Report::Share { generation, record, sum, samples: end.samples }))
     }
 
     fn begin_restored(&mut self, mut record: CompletedStep) -> Result<(), Status> {
         let signature = record.signature.take();
-        let workspace = &self.connection.workspace;
+        let context = &self.connection.context;
         if self.connection.control.borrow().restore.is_none() || self.restoring.is_some() {
             return Err(Status::invalid_argument("the aggregator does not expect a step's record"));
         }
-        let record = StepRecord::try_from(record).ok().filter(|of| of.is_valid(workspace.batch));
+        let record = StepRecord::try_from(record).ok().filter(|of| of.is_valid(context.batch));
         let record = record.ok_or_else(|| Status::invalid_argument("the record is malformed"))?;
-        let total = Assembly::new(
-            workspace,
-            workspace.gradients_in(&record),
-            Arc::clone(&self.restored_spill),
-        );
+        let total =
+            Assembly::new(context, context.gradients_in(&record), Arc::clone(&self.restored_spill));
         self.restoring = Some((record, signature, total));
         Ok(())
     }

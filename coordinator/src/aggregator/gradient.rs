@@ -39,7 +39,7 @@ pub(super) struct CodingPool {
 
 /// The dimensions of one job's gradients, and the resources with which they are processed.
 #[derive(Debug)]
-pub(super) struct Workspace {
+pub(super) struct GradientContext {
     values: usize,
     pub(super) batch: u32,
     /// Whether the shares are encrypted. A step's total then consists of its shares, one after the other.
@@ -67,7 +67,7 @@ impl Default for CodingPool {
     }
 }
 
-impl Workspace {
+impl GradientContext {
     pub(super) fn new(
         StepJob { spec, is_encrypted, .. }: &StepJob,
         pool: Arc<CodingPool>,
@@ -136,8 +136,8 @@ impl Workspace {
 }
 
 impl Assembly {
-    pub(super) fn new(workspace: &Workspace, gradients: usize, spill: Arc<SpillFile>) -> Self {
-        let missing = gradients * workspace.blocks();
+    pub(super) fn new(context: &GradientContext, gradients: usize, spill: Arc<SpillFile>) -> Self {
+        let missing = gradients * context.blocks();
         Self { blocks: vec![None; missing], missing, largest: 0, spill }
     }
 
@@ -152,7 +152,7 @@ impl Assembly {
     /// RESOURCE_EXHAUSTED if neither memory nor disk space is left for it.
     pub(super) async fn add(
         &mut self,
-        workspace: &Workspace,
+        context: &GradientContext,
         block: GradientBlock,
     ) -> Result<(), Status> {
         let (index, data) = (block.index as usize, block.data);
@@ -165,12 +165,10 @@ impl Assembly {
         if data.is_empty() || data.len() > BLOCK_BYTES_MAX + TAG_BYTES {
             return Err(malformed());
         }
-        let (values, is_encrypted) = (
-            block_range(index % workspace.blocks(), workspace.values).len(),
-            workspace.is_encrypted,
-        );
-        let (limit, spill) = (workspace.limit(workspace.batch as usize), Arc::clone(&self.spill));
-        let stored = workspace.blocking(move |adder| {
+        let (values, is_encrypted) =
+            (block_range(index % context.blocks(), context.values).len(), context.is_encrypted);
+        let (limit, spill) = (context.limit(context.batch as usize), Arc::clone(&self.spill));
+        let stored = context.blocking(move |adder| {
             // Only the members can validate an encrypted block.
             let inspected = if is_encrypted {
                 Ok(Default::default())
@@ -193,16 +191,16 @@ impl Assembly {
     /// Returns INVALID_ARGUMENT if a block is missing, a value is too large or the hash differs.
     pub(super) fn finish(
         self,
-        workspace: &Workspace,
+        context: &GradientContext,
         examples: usize,
         hash: &Hash,
     ) -> Result<CodedGradient, Status> {
         let (blocks, hashes): (_, Vec<Hash>) = self.blocks.into_iter().flatten().unzip();
         let problem = if self.missing > 0 {
             "a block of the gradient is missing"
-        } else if self.largest > workspace.limit(examples) {
+        } else if self.largest > context.limit(examples) {
             "the gradient has a value that its examples cannot add up to"
-        } else if !workspace.is_encrypted && gradient_hash(&hashes) != *hash {
+        } else if !context.is_encrypted && gradient_hash(&hashes) != *hash {
             "the gradient does not have the stated hash"
         } else {
             return Ok(blocks);

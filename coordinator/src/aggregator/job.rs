@@ -6,7 +6,7 @@
 
 use super::{
     connection::{Attachment, Connection, Control, Report, superseded},
-    gradient::{CodedGradient, Workspace, coded_bytes},
+    gradient::{CodedGradient, GradientContext, coded_bytes},
     progress::{ProgressLog, StepFigures},
     retained::{RetainedSteps, SummedStep},
     storage::SpillFile,
@@ -77,7 +77,7 @@ struct Epoch {
     id: JobId,
     signer: Arc<Signer>,
     job: StepJob,
-    workspace: Arc<Workspace>,
+    context: Arc<GradientContext>,
     origin: Instant,
     phase: Phase,
     /// The members that were asked to restore steps. Each is asked only once.
@@ -102,7 +102,7 @@ struct Epoch {
 /// Aggregates a job until its view becomes `None`.
 pub(super) async fn run(
     (id, signer): (JobId, Arc<Signer>),
-    workspace: Arc<Workspace>,
+    context: Arc<GradientContext>,
     mut views: watch::Receiver<Option<(u64, StepJob)>>,
     mut requests: mpsc::Receiver<Request>,
 ) {
@@ -111,7 +111,7 @@ pub(super) async fn run(
     loop {
         let Some((_, job)) = views.borrow_and_update().clone() else { return };
         let (sender, mut reports) = mpsc::channel(REPORTS_MAX);
-        let mut epoch = Epoch::new((id, Arc::clone(&signer)), job, Arc::clone(&workspace), sender);
+        let mut epoch = Epoch::new((id, Arc::clone(&signer)), job, Arc::clone(&context), sender);
         loop {
             tokio::select! {
                 // A member is authenticated against the newest view, so views take precedence.
@@ -149,7 +149,7 @@ impl Epoch {
     fn new(
         (id, signer): (JobId, Arc<Signer>),
         job: StepJob,
-        workspace: Arc<Workspace>,
+        context: Arc<GradientContext>,
         reports: mpsc::Sender<(u64, Report)>,
     ) -> Self {
         let (tokens_max, mean_tokens, ops) = job.spec.language().map_or((1, 1, 1), |language| {
@@ -173,14 +173,14 @@ impl Epoch {
             steps: watch::Sender::new(RetainedSteps::starting_at(
                 job.spec.steps_before(job.verified),
             )),
-            spill: workspace.storage.spill_file(),
+            spill: context.storage.spill_file(),
             shares: Vec::new(),
             figures: StepFigures::default(),
             began_ms: None,
             summing: None,
             progress: ProgressLog::default(),
             job,
-            workspace,
+            context,
         };
         epoch.admit_members();
         epoch
@@ -257,7 +257,7 @@ impl Epoch {
         let control = watch::Sender::new(Control { is_following, ..Control::default() });
         tokio::spawn(attachment.serve(Connection {
             id: self.links_opened,
-            workspace: Arc::clone(&self.workspace),
+            context: Arc::clone(&self.context),
             control: control.subscribe(),
             steps: self.steps.subscribe(),
             reports: self.reports.clone(),
@@ -402,9 +402,9 @@ impl Epoch {
         let (shares, (sums, senders)): (Vec<_>, (Vec<_>, Vec<_>)) =
             mem::take(&mut self.shares).into_iter().unzip();
         let (job, step) = (self.id, self.step());
-        let (workspace, spill) = (Arc::clone(&self.workspace), Arc::clone(&self.spill));
+        let (context, spill) = (Arc::clone(&self.context), Arc::clone(&self.spill));
         self.summing = Some(Box::pin(async move {
-            if workspace.is_encrypted {
+            if context.is_encrypted {
                 // The hashes of the shares determine their total, whose own hash only the members know.
                 return Some(SummedStep {
                     record: StepRecord { step, shares, total: Hash::default() },
@@ -413,7 +413,7 @@ impl Epoch {
                     senders,
                 });
             }
-            match workspace.sum(&sums, &spill).await {
+            match context.sum(&sums, &spill).await {
                 Ok((total, hash)) => Some(SummedStep {
                     record: StepRecord { step, shares, total: hash },
                     total,
@@ -435,7 +435,7 @@ impl Epoch {
             let signature = self.signer.sign_raw(&self.statement(&summed.record)).into();
             summed.signature = Some(StepSignature { node: self.job.aggregator, signature });
             self.figures.ms = now_ms - self.began_ms.replace(now_ms).unwrap_or(now_ms);
-            self.workspace.metrics.aggregated_steps.inc();
+            self.context.metrics.aggregated_steps.inc();
             self.publish(summed);
         }
         (self.summing, self.figures) = (None, StepFigures::default());
@@ -464,10 +464,10 @@ impl Epoch {
         self.steps.send_modify(|steps| steps.push(summed));
         let previous = step.checked_sub(1).and_then(|step| self.steps.borrow().get(step));
         if let Some(previous) = previous {
-            tokio::spawn(evict(previous, Arc::clone(&self.workspace), Arc::clone(&self.spill)));
+            tokio::spawn(evict(previous, Arc::clone(&self.context), Arc::clone(&self.spill)));
         }
         if step.is_multiple_of(self.job.spec.steps_per_round) {
-            self.spill = self.workspace.storage.spill_file();
+            self.spill = self.context.storage.spill_file();
         }
     }
 
@@ -486,10 +486,10 @@ fn free(steps: impl Send + 'static) {
 
 /// Moves a total to a file. If the disk is full, the total stays in memory and counts against the
 /// job's budget until its segment is no longer needed.
-async fn evict(summed: Arc<SummedStep>, workspace: Arc<Workspace>, spill: Arc<SpillFile>) {
+async fn evict(summed: Arc<SummedStep>, context: Arc<GradientContext>, spill: Arc<SpillFile>) {
     for block in &summed.total {
         let (block, spill) = (Arc::clone(block), Arc::clone(&spill));
-        if let Err(error) = workspace.blocking(move |_| spill.evict(&block)).await {
+        if let Err(error) = context.blocking(move |_| spill.evict(&block)).await {
             tracing::debug!(%error, "could not move a step's total to disk");
             return;
         }

@@ -18,7 +18,7 @@
 //!             buckets  volumes
 //!               |    Downloads and uploads on behalf of one assignment.
 //! (run/job)     |    `Job` and `RunnerEnv`, which all runners use, contain the layer below.
-//! machine     workspace  leases  pending  records  cores  gpu_pool  limits  live_output
+//! machine     work_area  leases  pending  records  cores  gpu_pool  limits  live_output
 //!             access  container/{resources, public_addresses}
 //!               |    Shares the machine's resources among leases, and knows no `Job`.
 //! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_start
@@ -73,7 +73,7 @@ mod texts;
 mod trial;
 mod volumes;
 mod wasm;
-pub(super) mod workspace;
+pub(super) mod work_area;
 
 use super::{
     failure::Failure,

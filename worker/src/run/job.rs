@@ -2,7 +2,7 @@
 //! functions.
 
 use super::{
-    array::{leases::Leases, records::Recorder, workspace::Workspace},
+    array::{leases::Leases, records::Recorder, work_area::WorkArea},
     failure::Failure,
     language::TrainingStore,
     players::IdlePlayers,
@@ -67,8 +67,8 @@ pub(crate) struct RunnerEnv {
     pub(crate) journal: Arc<Journal>,
     pub(crate) machine_key: [u8; 32],
     pub(crate) uploads_max: usize,
-    /// The workspace in which array tasks run.
-    pub(crate) workspace: Workspace,
+    /// The work area in which array tasks run.
+    pub(crate) work_area: WorkArea,
 
     /// The registry of array leases and their unstarted tasks.
     pub(crate) leases: Leases,

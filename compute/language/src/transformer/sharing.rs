@@ -10,7 +10,7 @@ use std::sync::{
 
 /// The buffers whose size grows with the length of a sequence.
 #[derive(Debug, Default)]
-pub(super) struct Workspace {
+pub(super) struct SequenceBuffers {
     pub(super) activations: Activations<Floats>,
     pub(super) scratch: CpuScratch,
     pub(super) on_gpu: Activations<DeviceArray>,
@@ -21,7 +21,7 @@ pub(super) struct Workspace {
 /// the sampling of one group.
 #[derive(Debug, Clone, Default)]
 pub struct ActivationTurns {
-    workspace: Arc<Mutex<Workspace>>,
+    buffers: Arc<Mutex<SequenceBuffers>>,
     has_turn: Arc<AtomicBool>,
 }
 
@@ -47,7 +47,7 @@ impl ActivationTurns {
         self.has_turn.store(has_turn, Ordering::Relaxed);
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Workspace> {
-        self.workspace.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, SequenceBuffers> {
+        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

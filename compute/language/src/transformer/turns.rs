@@ -2,7 +2,7 @@
 
 use super::{
     Transformer,
-    sharing::{ActivationTurns, Workspace},
+    sharing::{ActivationTurns, SequenceBuffers},
 };
 use matrixai_kernels::{Stopped, Throttle};
 use std::mem::swap;
@@ -36,23 +36,23 @@ impl Transformer {
     ) -> Result<T, Stopped> {
         let Some(turns) = self.turns.clone() else { return work(self, throttle) };
         throttle.tick()?;
-        let mut workspace = turns.lock();
+        let mut buffers = turns.lock();
         turns.set_turn(true);
-        self.exchange(&mut workspace);
+        self.exchange(&mut buffers);
         let result = work(self, throttle);
-        self.exchange(&mut workspace);
+        self.exchange(&mut buffers);
         turns.set_turn(false);
         result
     }
 
-    fn exchange(&mut self, workspace: &mut Workspace) {
-        swap(&mut self.activations, &mut workspace.activations);
-        swap(&mut self.scratch, &mut workspace.scratch);
+    fn exchange(&mut self, buffers: &mut SequenceBuffers) {
+        swap(&mut self.activations, &mut buffers.activations);
+        swap(&mut self.scratch, &mut buffers.scratch);
         if let Some(state) = &mut self.objective {
-            swap(&mut state.sampler, &mut workspace.sampler);
+            swap(&mut state.sampler, &mut buffers.sampler);
         }
         if let Some(gpu) = &mut self.gpu {
-            gpu.exchange_activations(&mut workspace.on_gpu);
+            gpu.exchange_activations(&mut buffers.on_gpu);
         }
     }
 }

@@ -90,10 +90,10 @@ fn check_gradients(labels: &Labels) {
 
     let net = Net::from_weights(spec, &Weights::new(theta.clone()));
     let mut gradients = Net::zeros(spec);
-    let (mut workspace, mut free) = (Workspace::default(), unthrottled);
+    let (mut buffers, mut free) = (PassBuffers::default(), unthrottled);
     let mut meter = Meter::new(&mut free);
-    net.forward(&rows, &mut workspace, &mut meter).unwrap();
-    net.backward(&rows, labels, &mut workspace, &mut gradients, &mut meter).unwrap();
+    net.forward(&rows, &mut buffers, &mut meter).unwrap();
+    net.backward(&rows, labels, &mut buffers, &mut gradients, &mut meter).unwrap();
 
     let mut numbers: Vec<f64> = theta.iter().map(|&w| f64::from(w)).collect();
     let mut largest = 0.0f64;

@@ -250,7 +250,7 @@ struct DownloadMeter {
 
 impl DownloadMeter {
     fn start(job: &Job) -> Self {
-        Self { since: Instant::now(), was_idle: job.env.workspace.is_idle() }
+        Self { since: Instant::now(), was_idle: job.env.work_area.is_idle() }
     }
 
     fn report(self, job: &Job, array: &Array, bytes: u64) {
@@ -258,7 +258,7 @@ impl DownloadMeter {
         if array.agreement.is_none()
             || elapsed < REPORT_THRESHOLD
             || !self.was_idle
-            || !job.env.workspace.is_idle()
+            || !job.env.work_area.is_idle()
         {
             return;
         }

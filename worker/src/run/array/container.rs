@@ -10,7 +10,7 @@ mod probe;
 mod public_addresses;
 mod resources;
 
-use super::workspace::Workspace;
+use super::work_area::WorkArea;
 use crate::{
     agent::Array,
     artifacts::blocking,
@@ -48,7 +48,7 @@ pub(crate) struct ContainerHost {
     features: v1::Features,
     resources: Option<Arc<ContainerResources>>,
     public_addresses: std::sync::Mutex<public_addresses::PublicAddresses>,
-    workspace: Workspace,
+    work_area: WorkArea,
 }
 
 impl ContainerHost {
@@ -57,7 +57,7 @@ impl ContainerHost {
     pub(crate) async fn open(
         config: &Config,
         data: &Path,
-        workspace: &Workspace,
+        work_area: &WorkArea,
         gpu_list: &[u32],
         gpus: &[GpuDescription],
     ) -> Arc<Self> {
@@ -72,7 +72,7 @@ impl ContainerHost {
         let (mut resources, mut working) = (None, Capabilities::NONE);
         if containers != Programs::None {
             let (settings, layers, shared_workspace) =
-                (settings.clone(), data.join("layers"), workspace.clone());
+                (settings.clone(), data.join("layers"), work_area.clone());
             let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.len());
             match blocking(move || {
                 ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count)
@@ -99,7 +99,7 @@ impl ContainerHost {
                 .is_ok()
         });
         if let Some(resources) = &resources {
-            working = probe(resources, workspace, &allowed).await;
+            working = probe(resources, work_area, &allowed).await;
         }
         match &working.missing {
             Some(missing) if settings.whose.is_some() => tracing::warn!("{missing}"),
@@ -108,7 +108,7 @@ impl ContainerHost {
         }
         let features = v1::Features {
             arch: architecture().to_owned(),
-            limits: workspace.limits().are_enforced(),
+            limits: work_area.limits().are_enforced(),
             step_sync: true,
             decoder_features: true,
             streams: true,
@@ -126,7 +126,7 @@ impl ContainerHost {
             probed: tokio::sync::Mutex::new(Instant::now()),
             features: hardware::with_gpus(features, gpu_list, gpus),
             resources,
-            workspace: workspace.clone(),
+            work_area: work_area.clone(),
         });
         if host.resources.is_some() {
             tokio::spawn(retry_while_missing(
@@ -160,7 +160,7 @@ impl ContainerHost {
             return;
         }
         let started = Instant::now();
-        let found = probe(resources, &self.workspace, &self.allowed).await;
+        let found = probe(resources, &self.work_area, &self.allowed).await;
         *probed = started;
         self.working.send_if_modified(|working| {
             let kinds = |of: &Capabilities| (of.containers, of.internet, of.gpus);

@@ -66,7 +66,7 @@ impl LeaseNetwork {
         let failed = |error: io::Error| {
             Failure::CannotStart(format!("a private network cannot be set up: {error}"))
         };
-        let socket_dir = job.env.workspace.create_private_dir('n').map_err(failed)?;
+        let socket_dir = job.env.work_area.create_private_dir('n').map_err(failed)?;
         let socket = listen_for_devices(&socket_dir.0).and_then(UnixDatagram::from_std);
         mesh.carry_packets(socket.map_err(failed)?);
         let tasks = array.spec.chunks().count();

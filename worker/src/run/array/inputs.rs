@@ -194,7 +194,7 @@ impl Store {
         Ok(Self {
             dir: job
                 .env
-                .workspace
+                .work_area
                 .create_private_dir('i')
                 .map_err(|error| local_failure(&error))?,
             count: 0,

@@ -2,7 +2,7 @@
 //! new ones.
 
 use super::{
-    container::plan::ContainerPlan, prepared::PreparedJob, slot::Launcher, workspace::Workspace,
+    container::plan::ContainerPlan, prepared::PreparedJob, slot::Launcher, work_area::WorkArea,
 };
 use crate::{agent::Array, artifacts::blocking};
 use std::{
@@ -37,7 +37,7 @@ impl LauncherPool {
     /// new one.
     pub(super) async fn take(
         &self,
-        workspace: &Workspace,
+        work_area: &WorkArea,
         (array, prepared): (&Array, &PreparedJob),
         plan: Option<Arc<ContainerPlan>>,
         gpus: &[u32],
@@ -56,14 +56,14 @@ impl LauncherPool {
         drop(others);
         let mut launcher = match (found, plan) {
             (Some(found), _) => found.launcher,
-            (None, Some(plan)) => Launcher::start_in_container(workspace, plan, gpus).await?,
+            (None, Some(plan)) => Launcher::start_in_container(work_area, plan, gpus).await?,
             (None, None) => {
                 // An encrypted job gets a guest's private `/tmp`, whatever the coordinator calls it.
-                let (workspace, guest) = (workspace.clone(), array.guest || array.is_encrypted);
+                let (work_area, guest) = (work_area.clone(), array.guest || array.is_encrypted);
                 // A verified program could otherwise send its results to a buyer who does not pay.
                 let offline = array.guest && array.verified;
                 // The blocking task registers the launcher's channel with the caller's runtime.
-                blocking(move || Launcher::start(&workspace, guest, offline)).await?
+                blocking(move || Launcher::start(&work_area, guest, offline)).await?
             }
         };
         launcher.serve(array, prepared);

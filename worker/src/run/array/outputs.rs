@@ -2,7 +2,7 @@
 //! before their task is reported.
 
 use super::outcome::append_stderr;
-use super::{buckets::BucketAccess, outcome::succeeded, workspace::Workspace};
+use super::{buckets::BucketAccess, outcome::succeeded, work_area::WorkArea};
 use crate::{
     artifacts::{ArtifactError, blocking},
     launcher::{
@@ -136,7 +136,7 @@ impl FinishedTask {
     /// them. Waits while the upload budget is exhausted. `optional` means that the user did not
     /// request these `names` explicitly.
     pub(super) async fn collect(
-        workspace: &Workspace,
+        work_area: &WorkArea,
         home: &Path,
         (names, optional): (&[String], bool),
         request: &LaunchRequest,
@@ -169,10 +169,10 @@ impl FinishedTask {
         // Reserve space for all files at once, because acquiring it piecemeal could deadlock with
         // other tasks.
         let budget =
-            if staged.is_empty() { None } else { Some(workspace.reserve_output(bytes).await) };
+            if staged.is_empty() { None } else { Some(work_area.reserve_output(bytes).await) };
         let mut files = Vec::new();
         for (which, at) in staged {
-            let path = workspace.fresh_path('o');
+            let path = work_area.fresh_path('o');
             match fs::rename(at, &path) {
                 Ok(()) => files.push(PendingFile { which, path }),
                 Err(error) => {

@@ -87,7 +87,7 @@ pub(super) async fn unpack(
         .into());
     }
     let bytes = bytes.saturating_add(bucket.as_ref().map_or(0, |of| of.input_bytes()));
-    let dir = job.env.workspace.create_private_dir('p')?;
+    let dir = job.env.work_area.create_private_dir('p')?;
     let free = rustix::fs::statvfs(&dir.0)
         .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
         .map_err(io::Error::from)?;

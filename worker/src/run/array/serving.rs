@@ -58,7 +58,7 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         (pending.take(), pending.stop.listen())
     };
     let (Some(task), started) = (task, TaskStart::now()) else { return Ok(()) };
-    let (_registration, mut streams) = job.env.workspace.running_tasks().accept((array.job, task));
+    let (_registration, mut streams) = job.env.work_area.running_tasks().accept((array.job, task));
     let serve_all = async {
         let mut next = timeout(ABANDONED_AFTER, streams.recv()).await.ok().flatten();
         while let Some(stream) = next {

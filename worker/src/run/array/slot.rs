@@ -19,7 +19,7 @@ use super::{
     process::{reap, spawn_launcher},
     stdin::{StdinFeed, StdinSource},
     task_dir::create_task_dir,
-    workspace::Workspace,
+    work_area::WorkArea,
 };
 use crate::{
     agent::Array,
@@ -119,15 +119,15 @@ struct DispatchedTask {
 impl Launcher {
     /// Starts a launcher on the host. `guest` is set for programs of an account other than the
     /// machine's owner, and `offline` for those that get no network. This call blocks.
-    pub(super) fn start(workspace: &Workspace, guest: bool, offline: bool) -> io::Result<Self> {
-        let dir = workspace.create_dir()?;
+    pub(super) fn start(work_area: &WorkArea, guest: bool, offline: bool) -> io::Result<Self> {
+        let dir = work_area.create_dir()?;
         let home = std::fs::canonicalize(&dir.0)?;
         let covered = isolation::inaccessible_ancestor(&home)
-            .filter(|_| workspace.has_pid_namespaces())
+            .filter(|_| work_area.has_pid_namespaces())
             .map(Path::to_owned);
         let (ours, process) =
-            spawn_launcher(&dir.0, workspace.has_pid_namespaces(), guest, offline)?;
-        let mut launcher = Self::new(workspace, dir, ours, process, None)?;
+            spawn_launcher(&dir.0, work_area.has_pid_namespaces(), guest, offline)?;
+        let mut launcher = Self::new(work_area, dir, ours, process, None)?;
         launcher.covered = covered;
         Ok(launcher)
     }
@@ -141,20 +141,20 @@ impl Launcher {
     /// Starts a launcher for a container with these GPUs. The container is created when it gets its
     /// first task.
     pub(super) async fn start_in_container(
-        workspace: &Workspace,
+        work_area: &WorkArea,
         plan: Arc<ContainerPlan>,
         gpu_list: &[u32],
     ) -> io::Result<Self> {
-        let (workspace, gpu_list) = (workspace.clone(), gpu_list.to_vec());
+        let (work_area, gpu_list) = (work_area.clone(), gpu_list.to_vec());
         blocking(move || {
-            let (container, ours, process) = ContainerInstance::start(&workspace, plan, gpu_list)?;
-            Self::new(&workspace, OwnedDir(container.home()), ours, process, Some(container))
+            let (container, ours, process) = ContainerInstance::start(&work_area, plan, gpu_list)?;
+            Self::new(&work_area, OwnedDir(container.home()), ours, process, Some(container))
         })
         .await
     }
 
     fn new(
-        workspace: &Workspace,
+        work_area: &WorkArea,
         dir: OwnedDir,
         ours: net::UnixStream,
         process: Child,
@@ -163,7 +163,7 @@ impl Launcher {
         ours.set_nonblocking(true)?;
         // The launcher starts nothing before its first request, so it can be moved into the cgroup
         // safely.
-        let group = workspace
+        let group = work_area
             .limits()
             .group(process.id(), container.as_ref().map(ContainerInstance::processes_max));
         Ok(Self {
@@ -171,10 +171,10 @@ impl Launcher {
             unsent: Vec::new(),
             received: Vec::new(),
             process: Some(process),
-            access: AccessPoint::new(workspace.running_tasks(), &dir),
+            access: AccessPoint::new(work_area.running_tasks(), &dir),
             dir: Some(dir),
             group,
-            as_nobody: workspace.as_nobody() && container.is_none(),
+            as_nobody: work_area.as_nobody() && container.is_none(),
             covered: None,
             container,
             working_dir: None,
@@ -183,7 +183,7 @@ impl Launcher {
             ready: false,
             stopped: false,
             job: [0; 20],
-            live_output: workspace.live_output(),
+            live_output: work_area.live_output(),
             hosts: String::new(),
             pinned: false,
             pending_setup: None,
@@ -206,9 +206,9 @@ impl Launcher {
     }
 
     /// Probes the container: creates it, waits until it is ready to start programs, and removes it.
-    pub(super) async fn probe(mut self, workspace: &Workspace) -> io::Result<()> {
+    pub(super) async fn probe(mut self, work_area: &WorkArea) -> io::Result<()> {
         let dir = create_task_dir(
-            workspace,
+            work_area,
             self.home().join(WORK_UPPER_DIR),
             self.container.as_ref().and_then(ContainerInstance::owner),
             &Inputs::default(),
@@ -277,7 +277,7 @@ impl Launcher {
     pub(super) async fn dispatch(
         &mut self,
         mut request: LaunchRequest,
-        workspace: &Workspace,
+        work_area: &WorkArea,
         inputs: &Inputs,
         checkpoint: Option<PendingCheckpoint>,
     ) -> io::Result<()> {
@@ -289,12 +289,12 @@ impl Launcher {
             self.dir_count += 1;
             let name =
                 if is_first { WORK_UPPER_DIR.to_owned() } else { format!("t{}", self.dir_count) };
-            let owner = self.container.as_ref().map_or(workspace.owner(), ContainerInstance::owner);
-            let (workspace, inputs, path) = (workspace.clone(), inputs.clone(), home.0.join(&name));
+            let owner = self.container.as_ref().map_or(work_area.owner(), ContainerInstance::owner);
+            let (work_area, inputs, path) = (work_area.clone(), inputs.clone(), home.0.join(&name));
             let index = request.visible_index();
             let furnish = move || {
                 let created =
-                    create_task_dir(&workspace, path, owner, &inputs, index, checkpoint.as_ref());
+                    create_task_dir(&work_area, path, owner, &inputs, index, checkpoint.as_ref());
                 created.map(|created| (Arc::new(created), checkpoint))
             };
             let (created, checkpoint) = blocking(furnish).await?;

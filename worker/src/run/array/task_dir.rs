@@ -4,7 +4,7 @@ use super::{
     checkpoint::PendingCheckpoint,
     dirs::{OwnedDir, Owner, create_dirs, set_owner},
     inputs::Inputs,
-    workspace::Workspace,
+    work_area::WorkArea,
 };
 use std::{
     fs, io,
@@ -15,7 +15,7 @@ use std::{
 /// then moved to `path`, because a program could change the parent directory and redirect the
 /// writes.
 pub(super) fn create_task_dir(
-    workspace: &Workspace,
+    work_area: &WorkArea,
     path: PathBuf,
     owner: Owner,
     inputs: &Inputs,
@@ -23,7 +23,7 @@ pub(super) fn create_task_dir(
     checkpoint: Option<&PendingCheckpoint>,
 ) -> io::Result<OwnedDir> {
     // The guard removes the directory if a later step fails.
-    let mut dir = OwnedDir(workspace.fresh_path('f'));
+    let mut dir = OwnedDir(work_area.fresh_path('f'));
     fs::create_dir(&dir.0)?;
     // Inputs may be symlinks. Create all directories before any of them exists, so that nothing
     // is written through one.

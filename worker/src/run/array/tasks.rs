@@ -131,13 +131,13 @@ impl<'a> TaskDispatcher<'a> {
 
     /// Runs all tasks and forwards their records. Returns the part of the lease that did not run.
     pub(super) async fn run(self) -> Result<Remainder, Failure> {
-        let workspace = &self.job.env.workspace;
-        if !workspace.suffices(&self.array.spec) {
+        let work_area = &self.job.env.work_area;
+        if !work_area.suffices(&self.array.spec) {
             return Err(Failure::Internal(
                 "this machine lacks the GPUs or resources that a task needs".to_owned(),
             ));
         }
-        let variants = workspace.variants(&self.array.spec);
+        let variants = work_area.variants(&self.array.spec);
         let tasks =
             self.array.spec.chunks().tasks_of(self.array.first, self.array.end - self.array.first);
         let tasks = usize::try_from(tasks).unwrap_or(usize::MAX);
@@ -156,7 +156,7 @@ impl<'a> TaskDispatcher<'a> {
 
     /// Runs the lease's tasks on one launcher process until none is left.
     async fn run_slot(&self, variant: &ResourceVariant) -> Result<(), Failure> {
-        let workspace = &self.job.env.workspace;
+        let work_area = &self.job.env.work_area;
         let mut stop = self.pending().stop.listen();
         let allocation = tokio::select! {
             allocation = self.allocate(variant) => allocation,
@@ -192,7 +192,7 @@ impl<'a> TaskDispatcher<'a> {
                         let plan = self.prepared.container.as_ref();
                         let plan = plan.map(|plan| self.network.plan_for(request.index, plan));
                         let job = (self.array, self.prepared);
-                        let started = self.launchers.take(workspace, job, plan, gpus).await;
+                        let started = self.launchers.take(work_area, job, plan, gpus).await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.pin_to(&allocation.cores, self.array.spec.pinned);
                         none.insert(started)
@@ -203,7 +203,7 @@ impl<'a> TaskDispatcher<'a> {
                     .begin(request.index, request.stands_for.unwrap_or(request.index), &notifier)
                     .await?;
                 if let Err(error) =
-                    to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await
+                    to.dispatch(request.clone(), work_area, &self.inputs, checkpoint).await
                 {
                     if is_machine_fault(&error) || !to.home().is_dir() {
                         return Err(self.cannot_start(error));
@@ -284,7 +284,7 @@ impl<'a> TaskDispatcher<'a> {
                     // another attempt would not get more of it.
                     let is_final = self.prepared.stdin.is_some() && record.end == INCOMPLETE;
                     let finished =
-                        FinishedTask::collect(workspace, active.home(), names, &request, *record)
+                        FinishedTask::collect(work_area, active.home(), names, &request, *record)
                             .await;
                     if is_final {
                         self.forward(&request, finished).await;
@@ -389,15 +389,15 @@ impl<'a> TaskDispatcher<'a> {
 
     /// Waits for and allocates the machine resources that a task needs.
     async fn allocate(&self, variant: &ResourceVariant) -> TaskAllocation {
-        let workspace = &self.job.env.workspace;
-        let task_permit = workspace.task_permit(self.array).await;
-        let cores = workspace.cores(variant.cores).await;
-        let memory = workspace.memory(&self.array.spec).await;
-        let gpus = workspace.gpus(variant).await;
+        let work_area = &self.job.env.work_area;
+        let task_permit = work_area.task_permit(self.array).await;
+        let cores = work_area.cores(variant.cores).await;
+        let memory = work_area.memory(&self.array.spec).await;
+        let gpus = work_area.gpus(variant).await;
         TaskAllocation {
             cores,
             gpus,
-            _others: (task_permit, memory, workspace.resources(variant).await),
+            _others: (task_permit, memory, work_area.resources(variant).await),
         }
     }
 

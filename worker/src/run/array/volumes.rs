@@ -61,7 +61,7 @@ pub(super) async fn mount(
             );
         }
         let (dir, stored) = (
-            Arc::new(job.env.workspace.create_private_dir('v')?),
+            Arc::new(job.env.work_area.create_private_dir('v')?),
             stored.map(|(_, stored)| stored),
         );
         let (parent, child, owner) = (Arc::clone(&dir), name.clone(), plan.owner());

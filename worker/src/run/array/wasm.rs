@@ -55,10 +55,10 @@ pub(super) async fn run(
 
 impl WasmLease<'_> {
     async fn run_slot(&self) -> Result<(), Failure> {
-        let workspace = &self.job.env.workspace;
-        let _permit = workspace.task_permit(self.array).await;
-        let _core = workspace.cores(1).await;
-        let _memory = workspace.memory(&self.array.spec).await;
+        let work_area = &self.job.env.work_area;
+        let _permit = work_area.task_permit(self.array).await;
+        let _core = work_area.cores(1).await;
+        let _memory = work_area.memory(&self.array.spec).await;
         loop {
             let (next, is_draining) = {
                 let mut pending = self.pending();

@@ -74,7 +74,7 @@ pub(in crate::run::array) async fn fetch(
         |reason: &str| Failure::BadData(format!("the checkpoint {} {reason}", hex::encode(hash)));
     let manifest = read(&manifest_bytes, entries_max).map_err(bad)?;
     let (origin, parts, stored) = (manifest.origin, manifest.parts.clone(), manifest.stored(hash));
-    let staging = OwnedDir(job.env.workspace.fresh_path('c'));
+    let staging = OwnedDir(job.env.work_area.fresh_path('c'));
     let mut writer =
         blocking(move || Writer::new(staging, manifest)).await.map_err(local_failure)?;
     let fetching = stream::iter(parts).map(|(hash, bytes)| async move {

@@ -185,9 +185,9 @@ impl CheckpointUpload {
     /// Hard-links and reads the checkpoint's files, and finds the boundaries at which they are
     /// split into parts.
     async fn split(&self) -> Result<SplitCheckpoint, UploadError> {
-        let workspace = &self.lease.job.env.workspace;
+        let work_area = &self.lease.job.env.work_area;
         let (links, as_nobody, origin) =
-            (OwnedDir(workspace.fresh_path('c')), self.lease.job.as_nobody, self.origin());
+            (OwnedDir(work_area.fresh_path('c')), self.lease.job.as_nobody, self.origin());
         let (dir, lease, fingerprint, marked) =
             (Arc::clone(&self.dir), Arc::clone(&self.lease), self.fingerprint, self.marked);
         let alive = Arc::new(());

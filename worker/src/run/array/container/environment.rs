@@ -68,7 +68,7 @@ pub(super) async fn provide(
     let files = plan.files.as_ref().map(|files| files.digest).unwrap_or_default();
     let links =
         [key, sha256(&[&key, &files])].map(|key| dir.join(format!("wanted-{}", hex::encode(key))));
-    let build_lock = job.env.workspace.environments.get(links[0].clone());
+    let build_lock = job.env.work_area.environments.get(links[0].clone());
     let _guard = build_lock.lock().await;
     if !links.iter().any(|link| link.is_dir()) {
         if image.is_none()
@@ -133,16 +133,16 @@ fn base(image: Option<&Image>) -> Hash {
 }
 
 async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(), PrepareError> {
-    let workspace = &job.env.workspace;
+    let work_area = &job.env.work_area;
     tracing::info!("building a Python environment");
     let plan = Arc::new(plan);
-    let mut launcher = Launcher::start_in_container(workspace, Arc::clone(&plan), &[])
+    let mut launcher = Launcher::start_in_container(work_area, Arc::clone(&plan), &[])
         .await
         .map_err(|error| plan.failure(&error))?;
     let argv = ["python3", "-c", BUILDER].into_iter().chain(arguments).map(str::to_owned).collect();
     launcher.set_up(JobSetup { argv, time_limit_s: BUILD_S_MAX, ..JobSetup::default() });
     launcher
-        .dispatch(LaunchRequest::default(), workspace, &Inputs::default(), None)
+        .dispatch(LaunchRequest::default(), work_area, &Inputs::default(), None)
         .await
         .map_err(|error| plan.failure(&error))?;
     let reason = match launcher.next_response().await {
@@ -157,7 +157,7 @@ async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(
         }
         LauncherResponse::Done(request, record) => {
             let record =
-                FinishedTask::collect(workspace, launcher.home(), (&[], false), &request, *record)
+                FinishedTask::collect(work_area, launcher.home(), (&[], false), &request, *record)
                     .await
                     .into_failure_record();
             String::from_utf8_lossy(&record.stderr).trim_end().to_owned()

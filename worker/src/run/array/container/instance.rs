@@ -10,7 +10,7 @@ use crate::{
     run::array::{
         dirs::{OwnedDir, Owner, set_owner},
         limits::LAUNCHER_BYTES,
-        workspace::Workspace,
+        work_area::WorkArea,
     },
 };
 use matrixai_container::{
@@ -56,11 +56,11 @@ impl ContainerInstance {
     /// Starts a shim, which waits for one byte on the channel before it creates the container. This
     /// call blocks.
     pub(in crate::run::array) fn start(
-        workspace: &Workspace,
+        work_area: &WorkArea,
         plan: Arc<ContainerPlan>,
         gpu_list: Vec<u32>,
     ) -> io::Result<(Self, UnixStream, Child)> {
-        let area = workspace.create_private_dir('c')?;
+        let area = work_area.create_private_dir('c')?;
         let (home, scratch, inside) =
             (area.0.join(HOME), area.0.join(SCRATCH), format!("{RESERVED_DIR}/{HOME}"));
         [&home, &scratch].into_iter().try_for_each(fs::create_dir)?;
@@ -78,7 +78,7 @@ impl ContainerInstance {
             } else {
                 plan.memory_bytes + LAUNCHER_BYTES
             },
-            cores: workspace.core_count().min(hardware::cores()),
+            cores: work_area.core_count().min(hardware::cores()),
             processes: plan.resources.settings.processes_max,
         });
         command.extend(
@@ -117,7 +117,7 @@ impl ContainerInstance {
             worker_cgroups: fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
             devices,
             shm_bytes: if plan.memory_bytes == 0 {
-                workspace.ram_bytes()
+                work_area.ram_bytes()
             } else {
                 plan.memory_bytes
             } / 2,

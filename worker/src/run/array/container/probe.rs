@@ -9,7 +9,7 @@ use crate::{
     run::array::{
         dirs::OwnedDir,
         slot::Launcher,
-        workspace::{RUNTIME_DIR_PREFIX, Workspace},
+        work_area::{RUNTIME_DIR_PREFIX, WorkArea},
     },
 };
 use matrixai_container::{
@@ -68,10 +68,10 @@ impl Capabilities {
 /// Returns those of the container capabilities allowed by the owner that work on this machine.
 pub(super) async fn probe(
     resources: &Arc<ContainerResources>,
-    workspace: &Workspace,
+    work_area: &WorkArea,
     allowed: &Capabilities,
 ) -> Capabilities {
-    let probe = Probe { resources, workspace };
+    let probe = Probe { resources, work_area };
     let wants_internet = allowed.internet != Programs::None;
     let (with_image, online) = tokio::join!(probe.images(), async {
         if wants_internet { Some(probe.internet().await) } else { None }
@@ -108,7 +108,7 @@ pub(super) async fn probe(
 #[derive(Debug, Clone, Copy)]
 struct Probe<'a> {
     resources: &'a Arc<ContainerResources>,
-    workspace: &'a Workspace,
+    work_area: &'a WorkArea,
 }
 
 impl Probe<'_> {
@@ -174,11 +174,11 @@ impl Probe<'_> {
         adjust: impl FnOnce(ContainerPlan) -> ContainerPlan,
         gpu_list: &[u32],
     ) -> io::Result<()> {
-        let (mut plan, workspace) = (ContainerPlan::bare(self.resources), self.workspace.clone());
+        let (mut plan, work_area) = (ContainerPlan::bare(self.resources), self.work_area.clone());
         let number = self.resources.jobs.fetch_add(1, Ordering::Relaxed);
         (plan.ids, plan.user.uid, plan.user.gid) = (ids.map(uid == 0, number), uid, uid);
         let prepare = move || {
-            let (blob, dir) = (sample_layer()?, workspace.create_private_dir(RUNTIME_DIR_PREFIX)?);
+            let (blob, dir) = (sample_layer()?, work_area.create_private_dir(RUNTIME_DIR_PREFIX)?);
             let diff_id = sha256(&[&blob]);
             let layer = plan.resources.layer_cache.unpack_temporarily(
                 &format!("probe-{number}"),
@@ -202,9 +202,9 @@ impl Probe<'_> {
     }
 
     async fn start(self, plan: ContainerPlan, gpu_list: &[u32]) -> io::Result<()> {
-        Launcher::start_in_container(self.workspace, Arc::new(plan), gpu_list)
+        Launcher::start_in_container(self.work_area, Arc::new(plan), gpu_list)
             .await?
-            .probe(self.workspace)
+            .probe(self.work_area)
             .await
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     config, hardware,
     run::array::{
         dirs::OwnedDir,
-        workspace::{RUNTIME_DIR_PREFIX, Workspace},
+        work_area::{RUNTIME_DIR_PREFIX, WorkArea},
     },
 };
 use matrixai_container::{CdiDevices, ContainerEdits, HostIds, LayerCache, Runtime};
@@ -52,11 +52,11 @@ impl ContainerResources {
     pub(super) fn find(
         settings: config::Containers,
         layers: &Path,
-        workspace: &Workspace,
+        work_area: &WorkArea,
         gpu_list: Vec<u32>,
         gpu_count: usize,
     ) -> io::Result<Self> {
-        let dir = workspace.create_private_dir(RUNTIME_DIR_PREFIX)?;
+        let dir = work_area.create_private_dir(RUNTIME_DIR_PREFIX)?;
         let runtime = match settings.engine.as_os_str().is_empty() {
             true => Runtime::find(&settings.crun, &dir.0)?,
             false => Runtime::with_engine(&settings.engine, &dir.0)?,

@@ -1,4 +1,4 @@
-//! The workspace in which programs run: their directories, and the cores, GPUs, memory and other
+//! The work area in which programs run: their directories, and the cores, GPUs, memory and other
 //! resources that they share.
 
 use super::{
@@ -40,7 +40,7 @@ pub(super) const RUNTIME_DIR_PREFIX: char = 'r';
 
 /// The directory in which programs run, and the resources that they share.
 #[derive(Debug, Clone)]
-pub(crate) struct Workspace {
+pub(crate) struct WorkArea {
     root: Arc<PathBuf>,
     cores: CorePool,
     gpus: GpuPool,
@@ -51,7 +51,7 @@ pub(crate) struct Workspace {
     task_limits: Arc<Mutex<BTreeMap<[u8; 20], Weak<Semaphore>>>>,
     live_output: LiveOutput,
     running_tasks: RunningTasks,
-    /// Whether task directories of an earlier worker were found when the workspace was opened.
+    /// Whether task directories of an earlier worker were found when the work area was opened.
     has_leftovers: Arc<AtomicBool>,
     /// The budget in MiB for outputs waiting to be uploaded.
     output_budget: Arc<Semaphore>,
@@ -70,8 +70,8 @@ pub(crate) struct Workspace {
     pub(super) environments: Arc<KeyedLocks<PathBuf, ()>>,
 }
 
-impl Workspace {
-    /// Opens the workspace and empties its directory, whose contents belong to programs of an
+impl WorkArea {
+    /// Opens the work area and empties its directory, whose contents belong to programs of an
     /// earlier worker.
     pub(crate) fn open(
         root: PathBuf,
