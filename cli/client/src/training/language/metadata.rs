@@ -7,7 +7,7 @@ use super::{
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, WEIGHTS},
 };
 use crate::{Error, Result};
-use matrixai_files::{ORDINARY, Replacement, Survives};
+use matrixai_files::{ORDINARY, Replacement, Survives, sync_parent};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::language::Lora;
 use matrixai_texts::{
@@ -249,8 +249,9 @@ fn replace(directory: &Path, earlier: &[&str], files: &[(String, Vec<u8>)]) -> i
         replacements.push(replacement);
     }
     for replacement in replacements {
-        replacement.commit(Survives::PowerLoss)?;
+        replacement.commit(Survives::Kill)?;
     }
+    sync_parent(&directory.join(MANIFEST))?;
     earlier
         .iter()
         .filter(|name| !names.contains(name))
