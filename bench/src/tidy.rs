@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod circles;
+mod mechanisms;
 
 use crate::cargo::cargo;
 use serde_json::Value;
@@ -116,7 +117,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 21] = [
+    let forbidden: [(&str, &[&str]); 24] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -132,6 +133,9 @@ fn forbidden_edges_are_absent() {
                 "ratatui",
             ],
         ),
+        ("matrixai-http", &["matrixai-proto", "matrixai-protocol", "matrixai-state"]),
+        ("matrixai-buckets", &["matrixai-images", "matrixai-hub"]),
+        ("matrixai-hub", &["matrixai-images", "matrixai-buckets"]),
         ("matrixai-streams", &["matrixai-proto", "matrixai-state", "portmapper"]),
         ("matrixai-views", &["matrixai-coordinator", "matrixai-client"]),
         ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
@@ -206,6 +210,7 @@ fn forbidden_edges_are_absent() {
             assert!(!edges[package].contains(*name), "{package} must not depend on {name}");
         }
     }
+    assert!(edges["matrixai-files"].is_empty(), "matrixai-files may use only the standard library");
     for (package, deps) in &edges {
         assert!(!deps.contains("matrixai-bench"), "{package} imports bench");
         assert!(!deps.contains("aws-lc-rs"), "{package} brings a second crypto library");
@@ -272,6 +277,23 @@ fn licences_are_free() {
             branch.split(" AND ").all(|term| LICENCES.contains(&term.trim()))
         });
         assert!(free, "{name} is under {licence}");
+    }
+}
+
+#[test]
+fn every_package_has_a_description_of_one_sentence() {
+    let metadata = metadata();
+    // Only packages in this repository have no source. They include the patched ones.
+    let own = metadata["packages"].as_array().unwrap().iter();
+    for package in own.filter(|package| package["source"].is_null()) {
+        let description = package["description"].as_str().unwrap_or_default();
+        assert!(
+            description.starts_with(char::is_uppercase)
+                && description.ends_with('.')
+                && !description.contains(". "),
+            "{} needs a description of one sentence",
+            package["manifest_path"]
+        );
     }
 }
 

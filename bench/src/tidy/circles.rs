@@ -132,6 +132,17 @@ fn is_for_tests(attribute: &TokenTree) -> bool {
     matches!(attribute, TokenTree::Group(group) if group.stream().to_string().replace(' ', "") == "cfg(test)")
 }
 
+/// Returns the paths of two or more segments that each file of a package names or imports, apart from
+/// its tests.
+pub(super) fn paths_by_file(sources: &Path) -> BTreeMap<PathBuf, Vec<Names>> {
+    let mut paths: BTreeMap<PathBuf, Vec<Names>> = BTreeMap::new();
+    for module in Package::read(sources).0.into_values() {
+        let named = module.named.into_iter().chain(module.imports.into_values());
+        paths.entry(module.file).or_default().extend(named);
+    }
+    paths
+}
+
 /// The modules of a package, by module path.
 struct Package(BTreeMap<Names, Module>);
 
