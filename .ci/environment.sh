@@ -8,8 +8,8 @@ cache=${MATRIXAI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/matrixai-ci}
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 nextest_version=0.9.128
 
-# The tests that start real processes of the executable, which the README's test command leaves to the gate.
-cluster_tests='(binary_id(=matrixai::cluster) or binary_id(=matrixai::limits))'
+# The tests of real and of simulated clusters, which the README's test command leaves to the gate.
+cluster_tests='(binary_id(=matrixai::cluster) or binary_id(=matrixai::limits) or binary_id(=matrixai-bench::bin/sim))'
 
 # step TITLE: announces a part of the run, and records when it began.
 step() {
@@ -50,17 +50,19 @@ prepare() {
     forget_other_checkout
 }
 
-# nextest OPTION...: calls the test runner for the whole workspace, which gives the dependencies the same features in every call.
-nextest() {
-    printf '%s\n[store]\ndir = "%s"\n' "$(cat .ci/nextest.toml)" "$work/nextest" > "$work/nextest.toml"
-    cargo nextest run --workspace --tests --locked --config-file "$work/nextest.toml" "$@"
+# Builds the tests of the whole workspace. The test runner later needs only these lists, so clippy can hold cargo's lock meanwhile.
+build_tests() {
+    cargo nextest list --workspace --tests --locked --list-type binaries-only --message-format json > "$target/test-programs.json"
+    cargo metadata --format-version 1 --locked --no-deps > "$target/test-packages.json"
 }
 
-# rust_tests NAME FILTER [OPTION...]: runs the Rust tests that match a filter, and keeps their report under a name.
+# rust_tests NAME FILTER [OPTION...]: runs the built Rust tests that match a filter, and keeps their report under a name.
 rust_tests() {
     local status=0
+    printf '%s\n[store]\ndir = "%s"\n' "$(cat .ci/nextest.toml)" "$work/nextest" > "$work/nextest.toml"
     # The runner's own summary is left out, because it counts a test that could not run as passed.
-    nextest --cargo-quiet --filterset "${@:2}" 2>&1 | grep --line-buffered -v '^ *Summary ' || status=1
+    cargo nextest run --binaries-metadata "$target/test-programs.json" --cargo-metadata "$target/test-packages.json" \
+        --config-file "$work/nextest.toml" --filterset "${@:2}" 2>&1 | grep --line-buffered -v '^ *Summary ' || status=1
     mv "$work/nextest/${NEXTEST_PROFILE:-default}/junit.xml" "$MATRIXAI_REPORTS/$1.xml" || status=1
     return $status
 }

@@ -23,8 +23,6 @@ use tokio::runtime::Runtime;
 /// This library is a mock of a slow disk.
 const SLOW_DISK: &str = "#include <sys/syscall.h>\n#include <unistd.h>\n\
     int fdatasync(int file) { usleep(400000); return syscall(SYS_fdatasync, file); }";
-/// The threshold of `MatrixAIPeerLags`.
-const LAG_ENTRIES: u64 = 10_000;
 
 /// Replaces a number everywhere in a process's heap, as faulty memory could.
 fn corrupt(process: &Process, old: u64, new: u64) {
@@ -93,7 +91,7 @@ fn a_missing_coordinator_lags_and_a_slow_disk_is_reported() {
 
     prometheus.expect(&["PeerLags"], || {
         cluster.coordinators[follower].freeze();
-        let last = pay() + LAG_ENTRIES;
+        let last = pay() + prometheus::lag_entries();
         while pay() <= last {}
     });
     cluster.coordinators[follower].thaw();

@@ -230,8 +230,7 @@ fn programs_run_where_their_account_has_machines() {
     );
     cluster.run(&["machine", "lend", &other, "--weight", "2", "--cores", "2", "--key", KEY]);
     cluster.run(&["machine", "borrow", &me, "--key", "other.key"]);
-    cluster
-        .until("it runs where it may", |cluster| state(cluster, &theirs)["state"] == "completed");
+    cluster.wait_for_state(&theirs, "completed");
     let loans = cluster.run(&["machine", "loans", "--key", "other.key"]);
     let (loan, lent) = (&loans["borrowed"][0], loans["lent"].as_array().unwrap().len());
     assert_eq!(
@@ -303,7 +302,7 @@ fn programs_run_where_their_account_has_machines() {
         machines.iter().filter(|machine| machine["leased"].as_u64() > Some(0)).count() == 2
     });
     cluster.workers[0].kill();
-    cluster.until("it is completed", |cluster| state(cluster, job)["state"] == "completed");
+    cluster.wait_for_state(job, "completed");
     let tasks = cluster.run(&["job", "tasks", job]);
     let written: Vec<&str> =
         tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
@@ -350,7 +349,7 @@ fn an_owner_can_pause_a_machine() {
     assert!(message.contains("machine resume"), "{message}");
     assert_eq!(state(&cluster, &next)["state"], "waiting");
     cluster.run(&["machine", "resume", &machine, "--key", KEY]);
-    cluster.until("it works again", |cluster| state(cluster, &next)["state"] == "completed");
+    cluster.wait_for_state(&next, "completed");
     let (_, message) = cluster.attempt(&["job", "verify", &next, "--key", KEY]).unwrap_err();
     assert!(message.contains("nobody can check machine"), "{message}");
 
@@ -398,8 +397,7 @@ fn jobs_wait_for_their_dependencies() {
     let jobs = cluster.run(&["job", "submit", "pipeline.toml", "--key", KEY])["jobs"].clone();
     let ids: Vec<&str> =
         jobs.as_array().unwrap().iter().map(|job| job["job"].as_str().unwrap()).collect();
-    cluster
-        .until("the last is completed", |cluster| state(cluster, ids[3])["state"] == "completed");
+    cluster.wait_for_state(ids[3], "completed");
     let began = |id: &str| cluster.run(&["job", "tasks", id])[0]["started_us"].as_u64().unwrap();
     assert!(ids.windows(2).all(|jobs| began(jobs[0]) < began(jobs[1])));
     // The final job sums the results that a hundred tasks computed from the first job's file.
@@ -445,9 +443,7 @@ fn jobs_wait_for_their_dependencies() {
         "{reason}"
     );
     cluster.run(&["job", "release", &held, "--key", KEY]);
-    cluster.until("what would have followed is closed", |cluster| {
-        state(cluster, &behind)["state"] == "failed"
-    });
+    cluster.wait_for_state(&behind, "failed");
     let closed = state(&cluster, &behind);
     assert_eq!(
         (&closed["closed"], &closed["fault"]),
@@ -466,7 +462,7 @@ fn jobs_wait_for_their_dependencies() {
     cluster.until("the first are done", |cluster| state(cluster, &open)["done"] == 2);
     assert_eq!(state(&cluster, &open)["state"], "running");
     cluster.run(&["job", "append", &open, "--each-line", "more", "--last", "--key", KEY]);
-    cluster.until("all are done", |cluster| state(cluster, &open)["state"] == "completed");
+    cluster.wait_for_state(&open, "completed");
     let tasks = cluster.run(&["job", "tasks", &open]);
     let written: Vec<&str> =
         tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
@@ -517,7 +513,7 @@ fn machines_that_fail_every_task_are_at_fault() {
         fs::write(&programs, "no folder").unwrap();
     }
     let job = run(&cluster, &[], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
-    cluster.until("it is given up", |cluster| state(cluster, &job)["state"] == "failed");
+    cluster.wait_for_state(&job, "failed");
     let closed = state(&cluster, &job);
     assert_eq!(
         (&closed["closed"], &closed["fault"]),

@@ -62,7 +62,7 @@ fn a_machine_that_lacks_the_program_costs_nothing() {
             .as_str()
             .is_some_and(|reason| reason.ends_with("exited with 126: no licence"))
     });
-    cluster.until("all are done", |cluster| state(cluster, &lacks)["state"] == "completed");
+    cluster.wait_for_state(&lacks, "completed");
     let ended = state(&cluster, &lacks);
     assert_eq!((&ended["done"], &ended["failed"]), (&30.into(), &0.into()), "{ended}");
 

@@ -146,7 +146,7 @@ fn a_task_starts_once_although_its_machine_was_declared_lost() {
     // The task ends during the outage, and its result counts afterwards.
     fs::write(&go, "").unwrap();
     worker.thaw();
-    cluster.until("the job is completed", |cluster| state(cluster, job)["state"] == "completed");
+    cluster.wait_for_state(job, "completed");
     assert_eq!(fs::read_to_string(&starts).unwrap(), "\n");
 
     let (code, message) = run(&cluster, &["--away", "2d"], &["true"]).unwrap_err();

@@ -8,7 +8,7 @@
 
 use crate::{
     blocks::newest_written,
-    harness::{Cluster, Process},
+    harness::{Cluster, Process, namespaces::isolated},
 };
 use matrixai_state::rules;
 use serde_json::Value;
@@ -132,6 +132,14 @@ fn a_cluster_of_the_fifth_release_opens_and_continues() {
 
 #[test]
 fn a_tolerant_cluster_of_the_fifth_release_opens_and_continues() {
+    // The recorded ports are certain to be free only in a network namespace of the test's own.
+    isolated(
+        "upgrade::a_tolerant_cluster_of_the_fifth_release_opens_and_continues",
+        open_the_tolerant_cluster,
+    );
+}
+
+fn open_the_tolerant_cluster() {
     let mut cluster = Cluster::released(FIFTH_TOLERANT.archive);
     // The harness has started the first coordinator on ports that the others do not know.
     cluster.coordinators.clear();

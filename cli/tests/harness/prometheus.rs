@@ -10,6 +10,14 @@ use tempfile::TempDir;
 
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
 
+/// The condition of `MatrixAIPeerLags` in the rules.
+const LAG_RULE: &str = "(matrixai_peer_lag_entries) > 10000";
+
+/// Returns the threshold of `MatrixAIPeerLags` in tests. It is the real one only in `.ci/full`, because that many entries take minutes.
+pub fn lag_entries() -> u64 {
+    if std::env::var_os("MATRIXAI_TEST_FULL_CAMPAIGNS").is_some() { 10_000 } else { 500 }
+}
+
 /// A running Prometheus, which is killed on drop.
 pub struct Prometheus {
     child: Child,
@@ -31,9 +39,11 @@ impl Prometheus {
     /// Watches processes of one role, and returns when each of them has been scraped.
     pub fn watch(role: &str, targets: &[String], api_key: Option<&str>) -> Self {
         let directory = TempDir::new().unwrap();
+        assert!(RULES.contains(LAG_RULE));
+        let lag_rule = format!("(matrixai_peer_lag_entries) > {}", lag_entries());
         let hurried = RULES.lines().map(|line| match line.split_once(" for: ") {
             Some((indentation, _)) => format!("{indentation} for: 3s\n"),
-            None => line.replace("[5m]", "[15s]") + "\n",
+            None => line.replace("[5m]", "[15s]").replace(LAG_RULE, &lag_rule) + "\n",
         });
         fs::write(directory.path().join("alerts.yml"), String::from_iter(hurried)).unwrap();
         let mut scrape = json!({ "job_name": format!("matrixai-{role}"), "static_configs": [{ "targets": targets }] });

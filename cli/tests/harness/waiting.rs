@@ -11,13 +11,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The maximum interval between two polls of a condition.
+/// The maximum interval between two polls of a condition that costs nothing to check.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The same for a condition that takes long to check, such as one that starts a process.
+const SLOW_POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Polls until a condition holds.
 pub fn until(description: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
-    while !condition() {
+    loop {
+        let polled = Instant::now();
+        if condition() {
+            return;
+        }
         assert!(
             started.elapsed() < DEADLINE,
             "timed out after {} s waiting until {description}",
@@ -25,7 +31,8 @@ pub fn until(description: &str, condition: impl Fn() -> bool) {
         );
         // Only the condition decides the test's outcome. Without this pause, a long wait would take
         // a whole core away from the cluster under test.
-        std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
+        let pause_max = (polled.elapsed() * 10).clamp(POLL_INTERVAL_MAX, SLOW_POLL_INTERVAL_MAX);
+        std::thread::sleep((started.elapsed() / 5).min(pause_max));
     }
 }
 
@@ -64,6 +71,13 @@ impl Cluster {
             "timed out after {} s waiting for the event {kind} of {subject}",
             DEADLINE.as_secs()
         );
+    }
+
+    /// Waits on a job's stream of updates until the job, whose ID is in hexadecimal, has this state.
+    pub fn wait_for_state(&self, job: &str, state: &str) {
+        self.follow(&hex::decode(job).unwrap(), &format!("it is {state}"), |job| {
+            job.state == state
+        });
     }
 
     /// Watches a job's stream of updates until the condition holds, and returns the job.

@@ -220,9 +220,10 @@ fn the_party_that_changes_one_bit_loses() {
 #[test]
 fn mutated_evidence_never_defeats_an_honest_party() {
     let mut draw = Draw::new(&sha256(&[b"mutations"]), 0);
+    let games = if std::env::var_os("MATRIXAI_TEST_FULL_CAMPAIGNS").is_some() { 3 } else { 1 };
     for work in all_work().iter().step_by(7) {
         let leaves = work.leaves();
-        for _ in 0..3 {
+        for _ in 0..games {
             // The fault only leads the game to deeper rounds. A low bit changes no length or position much.
             let fault = FlippedBit {
                 path: leaves[draw.below(leaves.len() as u64) as usize].clone(),

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
-    EnvelopeOptions, World,
+    EnvelopeOptions, World, campaign_size,
     language::{command_of, named_hash, run_lines, world_of},
 };
 use matrixai_proto::v1;
@@ -18,7 +18,6 @@ use matrixai_state::{
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-const SEEDS: u32 = 50;
 const COMMANDS_PER_SEED: u32 = 2_000;
 /// The number of commands after which all invariants are checked, which scans the whole state.
 const CHECK_INTERVAL: u32 = 50;
@@ -202,10 +201,11 @@ impl RandomMarket {
 }
 
 #[test]
-fn royalties_conserve_money_over_100_000_random_commands() {
+fn royalties_conserve_money_over_random_commands() {
+    let seeds = campaign_size(10, 50);
     let (mut purchases, mut paid, mut shared, mut rejected, mut served) = (0, 0, 0, 0, 0);
-    for seed in 0..SEEDS {
-        let mut market = RandomMarket::new(seed);
+    for seed in 0..seeds {
+        let mut market = RandomMarket::new(u32::try_from(seed).unwrap());
         for number in 1..=COMMANDS_PER_SEED {
             let (signer, line) = market.command();
             market.apply(signer, &line);
@@ -238,7 +238,7 @@ fn royalties_conserve_money_over_100_000_random_commands() {
     // The commands must reach every kind of payment, or the test would prove nothing.
     let reached = [purchases, paid, shared, rejected, served];
     assert!(
-        purchases > 500 && paid > 500 && shared > 50 && rejected > 0 && served > 50,
+        purchases.min(paid) > 10 * seeds && shared.min(served) > seeds && rejected > 0,
         "{reached:?}"
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of computing pools that are too long for a scenario.
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{EnvelopeOptions, World, language};
+use crate::common::{EnvelopeOptions, World, campaign_size, language};
 use matrixai_proto::v1;
 use matrixai_protocol::{philox::Draw, sha256};
 use matrixai_state::{
@@ -14,7 +14,6 @@ use matrixai_state::{
 use prost::Message;
 use std::collections::BTreeMap;
 
-const COMMANDS: u32 = 100_000;
 const MACHINES: u64 = 5;
 /// The pools' names, which are also the names of their operators.
 const POOLS: [&str; 2] = ["lab", "farm"];
@@ -28,7 +27,7 @@ struct Run {
     offers: BTreeMap<OfferId, &'static str>,
     agreements: BTreeMap<AgreementId, (&'static str, u64)>,
     /// The number of times that each kind of event or fee occurred.
-    seen: BTreeMap<&'static str, u32>,
+    seen: BTreeMap<&'static str, usize>,
 }
 
 impl Run {
@@ -169,17 +168,17 @@ impl Run {
 
 #[test]
 fn money_is_conserved_while_members_join_and_leave() {
-    let mut run = Run::new();
-    for _ in 0..COMMANDS / 1_000 {
+    let (mut run, thousands) = (Run::new(), campaign_size(25, 100));
+    for _ in 0..thousands {
         (0..1_000).for_each(|_| run.random_command());
         run.drill_and_wait();
         run.world.state.check_invariants().unwrap();
     }
     let minimums = [
-        ("pool.joined", 1_000),
-        ("pool.left", 1_000),
-        ("fee on rent", 1_000),
-        ("fee on a reward", 20),
+        ("pool.joined", 10 * thousands),
+        ("pool.left", 10 * thousands),
+        ("fee on rent", 10 * thousands),
+        ("fee on a reward", thousands / 5),
     ];
     for (kind, minimum) in minimums {
         assert!(run.seen.get(kind) >= Some(&minimum), "too few of {kind}: {:?}", run.seen);

@@ -432,3 +432,12 @@ pub fn restored(bytes: &[u8]) -> Result<State, snapshot::SnapshotError> {
 pub fn node(name: &str) -> NodeId {
     NodeId(name.trim_start_matches('n').parse().unwrap())
 }
+
+/// Returns the size of a random campaign, which is small in the gate and full in `.ci/full`.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the variable selects test cases, and never reaches the state"
+)]
+pub fn campaign_size(small: usize, full: usize) -> usize {
+    if std::env::var_os("MATRIXAI_TEST_FULL_CAMPAIGNS").is_some() { full } else { small }
+}
