@@ -370,13 +370,15 @@ fn fabricated_models_are_not_paid() {
     assert!(!paid(&rejected, &alone));
     assert_convicted(&cluster, &alone);
 
-    let job = trainings.submit(|_, order| {
+    let job = trainings.submit(|spec, order| {
+        // Work is paid by the ledger's clock, so it must outlast a tick of that clock.
+        (spec.steps_per_round, spec.batch) = (10_000, 32);
         order.machines = 2;
         order.query = format!("machine in [\"{honest}\", \"{member}\"]");
     });
     let settled = cluster.follow(&job, "it is closed", |job| job.closed_ms > 0);
     assert_eq!(settled.state, "settled", "{}", settled.reason);
-    assert!(paid(&settled, &honest) && !paid(&settled, &member));
+    assert!(paid(&settled, &honest) && !paid(&settled, &member), "{:?}", settled.shares);
     assert_convicted(&cluster, &member);
     assert!([honest, other].iter().all(|machine| status(&cluster, machine) != "suspended"));
     cluster.assert_conserved();

@@ -22,7 +22,7 @@ fn machine(owner: &Person) -> Value {
 
 #[test]
 fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_replicated();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     let (folder, addresses) = (cluster.home.path().join("laptop"), cluster.addresses());
     let args =
