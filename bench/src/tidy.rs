@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -105,8 +106,14 @@ fn sources() -> Vec<PathBuf> {
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
         .output();
-    let listed = output.unwrap().stdout;
-    String::from_utf8(listed)
+    let Some(listed) = output.ok().filter(|output| output.status.success()) else {
+        // The test harness would hide the output of `eprintln!`.
+        io::stderr()
+            .write_all(b"SKIPPED: the sources can be listed only in a Git checkout\n")
+            .unwrap();
+        return Vec::new();
+    };
+    String::from_utf8(listed.stdout)
         .unwrap()
         .lines()
         .map(|line| root().join(line))
@@ -382,9 +389,11 @@ const NAMED_ALIKE: [(&str, usize); 4] = [("Action", 3), ("Error", 4), ("Event", 
 
 #[test]
 fn public_types_have_names_of_their_own() {
-    let mut named: BTreeMap<String, usize> = BTreeMap::new();
-    for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs"))
-    {
+    let (mut named, sources) = (BTreeMap::<String, usize>::new(), sources());
+    if sources.is_empty() {
+        return;
+    }
+    for path in sources.into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
         let text = fs::read_to_string(&path).unwrap();
         let public = ["pub struct ", "pub enum ", "pub trait ", "pub type "];
         for rest in

@@ -10,8 +10,7 @@
 //!
 //! The simulator does the product's own work three to five times over, and no part exceeds 16 % of
 //! its time. Full link-time optimisation, native instructions and profile-guided optimisation
-//! together save 17 %, and thin LTO saves nothing. The development profile runs 140 times as fast
-//! as real time.
+//! together save 17 %, and thin LTO saves nothing.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 #[cfg(test)]

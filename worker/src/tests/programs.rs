@@ -193,8 +193,31 @@ fn shutdown_gives_a_grace_period_and_reports_finished_tasks() {
     });
 }
 
+/// Returns true, and reports the test as skipped, if containers cannot run here. The check uses no
+/// code of the product, so that a bug in it cannot skip a test.
+fn lacks_containers() -> bool {
+    let succeeds = |line: &str| {
+        let mut words = line.split(' ');
+        let ended = std::process::Command::new(words.next().unwrap()).args(words).output();
+        ended.is_ok_and(|ended| ended.status.success())
+    };
+    let subordinate_ids = if rustix::process::geteuid().is_root() { "" } else { " --map-auto" };
+    let namespaces =
+        format!("unshare --map-root-user{subordinate_ids} --mount --net --pid --fork true");
+    let lacks = !(succeeds("crun --version") && succeeds(&namespaces));
+    if lacks {
+        // The test harness would hide the output of `eprintln!`.
+        let reason = b"SKIPPED: containers need crun, user namespaces and subordinate ids\n";
+        std::io::Write::write_all(&mut std::io::stderr(), reason).unwrap();
+    }
+    lacks
+}
+
 #[test]
 fn a_bundle_is_checked_against_the_owners_settings() {
+    if lacks_containers() {
+        return;
+    }
     run_test(async {
         let dir = tempfile::tempdir().unwrap();
         let (mut fake, mut config) = cluster(dir.path()).await;

@@ -14,7 +14,7 @@ use std::{
 
 #[test]
 fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     assert_eq!(ExactGpu::kernels().count(), 34);
     for fault in
         ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()])
@@ -30,7 +30,7 @@ fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
 
 #[test]
 fn planted_races_overruns_and_misalignments_are_found() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let racing =
         ["product", "product_narrow", "quantised", "attend", "attend_one", "cross_entropy"];
     let reading = ["product", "norm", "adamw", "attend"];
@@ -52,7 +52,7 @@ fn planted_races_overruns_and_misalignments_are_found() {
 
 #[test]
 fn only_a_sound_device_qualifies() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     mock_gpu(&driver);
     qualify(1, 1.0).unwrap();
     driver.inject("flip exact_rope").unwrap();
@@ -67,7 +67,7 @@ fn a_withdrawal_wakes_the_task_that_waits_for_it() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let (gpu, woken) = (mock_gpu(&driver), Arc::new(Woken(AtomicBool::new(false))));
     let (waker, mut withdrawn) = (Waker::from(Arc::clone(&woken)), pin!(gpu.withdrawn()));
     let mut context = Context::from_waker(&waker);
@@ -80,7 +80,7 @@ fn a_withdrawal_wakes_the_task_that_waits_for_it() {
 
 #[test]
 fn a_lost_device_stops_its_models() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let (trial, device) = (Trial::llama(), ComputeDevice::Gpu(mock_gpu(&driver)));
     let (mut engine, trainer) =
         (trial.engine(&device, 9).unwrap(), trial.trainer().on_device(&device).unwrap());
@@ -93,7 +93,7 @@ fn a_lost_device_stops_its_models() {
 
 #[test]
 fn a_lack_of_memory_fails_only_the_model_that_meets_it() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let (trial, device) = (Trial::llama(), ComputeDevice::Gpu(mock_gpu(&driver)));
     let expected = trial.train(&ComputeDevice::Cpu);
     // The limits run out at many different allocations.

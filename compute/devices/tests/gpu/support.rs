@@ -3,21 +3,29 @@
 use matrixai_devices::{ComputeDevice, ExactGpu};
 use matrixai_kernels::gpu::{MockDriver, list_gpus};
 use std::{
+    io::{self, ErrorKind, Write as _},
     path::Path,
     sync::{LazyLock, Mutex, MutexGuard, PoisonError},
 };
 
-static DRIVER: LazyLock<Mutex<MockDriver>> = LazyLock::new(|| {
+static DRIVER: LazyLock<Option<Mutex<MockDriver>>> = LazyLock::new(|| {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let directory = tempfile::tempdir_in(cache).unwrap().keep();
-    Mutex::new(MockDriver::new(cache, &directory).expect("the mock driver needs a C++ compiler"))
+    match MockDriver::new(cache, &directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            // The test harness would hide the output of `eprintln!`.
+            writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
+            None
+        }
+        built => Some(Mutex::new(built.unwrap())),
+    }
 });
 
-/// Returns the mock driver without any fault.
-pub(crate) fn driver() -> MutexGuard<'static, MockDriver> {
-    let driver = DRIVER.lock().unwrap_or_else(PoisonError::into_inner);
+/// Returns the mock driver without any fault, or reports the test as skipped if it cannot be built.
+pub(crate) fn driver() -> Option<MutexGuard<'static, MockDriver>> {
+    let driver = DRIVER.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
     driver.inject("").unwrap();
-    driver
+    Some(driver)
 }
 
 /// Opens the first mock GPU anew, as after a reset.
@@ -31,7 +39,11 @@ pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
     name: &str,
     run: impl Fn(&ComputeDevice) -> T,
 ) {
-    let mock = std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(driver);
+    let wants_mock = std::env::var_os("MATRIXAI_TEST_GPU").is_none();
+    let mock = wants_mock.then(driver).flatten();
+    if wants_mock && mock.is_none() {
+        return;
+    }
     let real = || {
         let first = list_gpus(None).unwrap().into_iter().find(|gpu| !gpu.is_too_old).unwrap();
         ExactGpu::open(first.ordinal, 1.0).unwrap()

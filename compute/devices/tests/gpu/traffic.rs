@@ -21,7 +21,7 @@ fn measure(driver: &MockDriver, work: impl FnOnce()) -> [u64; 4] {
 
 #[test]
 fn a_step_moves_only_tokens_losses_and_the_gradient_that_is_sent() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let device = ComputeDevice::Gpu(mock_gpu(&driver));
     for has_adapter in [false, true] {
         let trial = Trial { has_adapter, lengths: vec![3, 60], ..Trial::gemma() };
@@ -69,7 +69,7 @@ fn a_step_moves_only_tokens_losses_and_the_gradient_that_is_sent() {
 
 #[test]
 fn a_decoded_token_takes_one_synchronisation_and_no_allocation() {
-    let driver = driver();
+    let Some(driver) = driver() else { return };
     let mut trial = Trial { has_adapter: true, lengths: vec![60, 5], ..Trial::gemma() };
     trial.decoder.positions = 200;
     let mut engine = trial.engine(&ComputeDevice::Gpu(mock_gpu(&driver)), 9).unwrap();
