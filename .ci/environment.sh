@@ -5,7 +5,8 @@
 # are kept in $MATRIXAI_CACHE (default: ~/.cache/matrixai-ci). Deleting that folder is always safe.
 
 cache=${MATRIXAI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/matrixai-ci}
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# Cargo's configuration may name another target directory.
+target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 nextest_version=0.9.128
 
 # The tests of real and of simulated clusters, which the README's test command leaves to the gate.
@@ -13,12 +14,19 @@ cluster_tests='(binary_id(=matrixai::cluster) or binary_id(=matrixai::limits) or
 
 # step TITLE: announces a part of the run, and records when it began.
 step() {
-    printf '\n== %s (%s s)\n' "$1" $((EPOCHSECONDS - MATRIXAI_STARTED))
-    printf '%s\t%s\n' "$EPOCHSECONDS" "$1" >> "$MATRIXAI_REPORTS/steps.tsv"
+    printf '\n== %s (%s s)\n' "$1" $(($(date +%s) - MATRIXAI_STARTED))
+    printf '%(%s)T\t%s\n' -1 "$1" >> "$MATRIXAI_REPORTS/steps.tsv"
+}
+
+# skip NAME REASON: reports a part of the run as skipped.
+skip() {
+    echo "<testcase classname=\"$1\" name=\"all\"><skipped message=\"$2\"/></testcase>" > "$MATRIXAI_REPORTS/$1.xml"
 }
 
 install_nextest() {
-    cargo nextest --version > /dev/null 2>&1 && return
+    local found
+    found=$(cargo-nextest --version 2> /dev/null | sed -n '1s/^cargo-nextest \([0-9.]*\).*/\1/p') || true
+    printf '%s\n' $nextest_version "$found" | sort --version-sort --check=quiet && return
     echo "Installing the test runner cargo-nextest $nextest_version into $cache/bin"
     # An unoptimised build takes a third of the time, and the runner only waits for the tests.
     env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --no-default-features --root "$cache" "cargo-nextest@$nextest_version"
@@ -36,23 +44,27 @@ forget_other_checkout() {
 prepare() {
     [ -n "${MATRIXAI_REPORTS-}" ] && return
     mkdir -p "$cache" "$target/reports"
-    exec {lock}> "$cache/lock"
-    flock --nonblock "$lock" || { echo "Waiting for another run that uses $cache"; flock "$lock"; }
+    local folder lock
+    for folder in "$cache" "$target"; do
+        exec {lock}> "$folder/run.lock"
+        flock --nonblock "$lock" || { echo "Waiting for another run that uses $folder"; flock "$lock"; }
+    done
     MATRIXAI_REPORTS=$(mktemp -d "$target/reports/$(date -u +%Y-%m-%dT%H-%M-%S)-XXX")
-    export MATRIXAI_REPORTS MATRIXAI_STARTED=$EPOCHSECONDS MATRIXAI_BIN=$target/debug/matrixai
+    MATRIXAI_STARTED=$(date +%s)
+    export MATRIXAI_REPORTS MATRIXAI_STARTED MATRIXAI_BIN=$target/debug/matrixai
     # Changed code follows the commit, so that such a run does not count as one of that commit.
     (git rev-parse HEAD && git status --short -- . ':!*.md' ':!bench/results') > "$MATRIXAI_REPORTS/commit" 2> /dev/null || true
     # The gate gives the same verdict in every run. Set another seed to explore other cases.
     export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     # Debian keeps nft and ip outside an ordinary user's PATH.
-    export PATH=$PATH:$cache/bin:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1
+    export PATH=$cache/bin:$PATH:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1
     install_nextest
     forget_other_checkout
 }
 
 # Builds the tests of the whole workspace. The test runner later needs only these lists, so clippy can hold cargo's lock meanwhile.
 build_tests() {
-    cargo nextest list --workspace --tests --locked --list-type binaries-only --message-format json > "$target/test-programs.json"
+    cargo-nextest nextest list --workspace --tests --locked --list-type binaries-only --message-format json > "$target/test-programs.json"
     cargo metadata --format-version 1 --locked --no-deps > "$target/test-packages.json"
 }
 
@@ -61,7 +73,7 @@ rust_tests() {
     local status=0
     printf '%s\n[store]\ndir = "%s"\n' "$(cat .ci/nextest.toml)" "$work/nextest" > "$work/nextest.toml"
     # The runner's own summary is left out, because it counts a test that could not run as passed.
-    cargo nextest run --binaries-metadata "$target/test-programs.json" --cargo-metadata "$target/test-packages.json" \
+    cargo-nextest nextest run --binaries-metadata "$target/test-programs.json" --cargo-metadata "$target/test-packages.json" \
         --config-file "$work/nextest.toml" --filterset "${@:2}" 2>&1 | grep --line-buffered -v '^ *Summary ' || status=1
     mv "$work/nextest/${NEXTEST_PROFILE:-default}/junit.xml" "$MATRIXAI_REPORTS/$1.xml" || status=1
     return $status
@@ -79,7 +91,10 @@ main_job() {
 
 # Runs a command in the background, with its output in a file. `finish` waits for all such commands.
 start() {
-    "${@:2}" > "$work/$1.log" 2>&1 &
+    # Job control gives the command a process group, with which all its descendants can be stopped.
+    set -m
+    "${@:2}" < /dev/null > "$work/$1.log" 2>&1 &
+    set +m
     started+=("$!:$1")
 }
 
@@ -96,5 +111,6 @@ finish() {
 
 started=()
 work=$(mktemp -d)
-# Background commands have children of their own.
-trap 'for job in $(jobs -p); do pkill -P "$job" || true; kill "$job" || true; done 2> /dev/null; rm -rf "$work"' EXIT
+trap 'for job in $(jobs -p); do kill -- "-$job" || true; done 2> /dev/null; rm -rf "$work"' EXIT
+# Bash would continue with the next step if the interrupted program handles the signal, as pytest and `up` do.
+trap 'exit 130' INT

@@ -7,8 +7,9 @@
     python3 bench/feedback.py repeat      the failures in five consecutive runs of the gate's tests
     python3 bench/feedback.py excluded    the Rust tests that the gate does not run
 
-`repeat` counts the runs of the gate that this checkout has just made on the same commit, and makes the missing ones. The commands' output goes
-to standard error. The last line is one JSON object, and the exit status is 1 if a command or a test fails.
+`test` includes the download of the dependencies only if Cargo's home is empty, and the build of the test runner only if it is not on the PATH.
+`repeat` counts the runs of `.ci/run` that this checkout has just made on the same commit, and makes the missing ones. An interrupted run counts
+as a failure. The commands' output goes to standard error. The last line is one JSON object, and the exit status is 1 if a command or a test fails.
 """
 
 import argparse
@@ -26,6 +27,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+CACHE = Path(os.environ.get("MATRIXAI_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "matrixai-ci")
 RUNS = 5
 # The edit changes a constant that no test depends on, so that code is generated again and the tests still pass.
 EDITED = ROOT / "coordinator/state/src/market/scan.rs"
@@ -83,11 +85,13 @@ def verdicts(commit: str) -> list[str]:
 
 def repeat() -> dict[str, object]:
     commit = output("git", "rev-parse", "HEAD")
+    if output("git", "status", "--short", "--", ".", ":!*.md", ":!bench/results"):
+        sys.exit("Commit your changes first, because all runs must test the same code.")
     for _ in range(RUNS - len(verdicts(commit))):
         subprocess.run([".ci/run", "--no-lints"], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=sys.stderr, check=False)
     runs = verdicts(commit)
     if len(runs) < RUNS:
-        sys.exit(f"Only {len(runs)} consecutive runs are of the unchanged commit {commit[:8]}. Commit your changes first.")
+        sys.exit(f"Only {len(runs)} consecutive runs are of the commit {commit[:8]}, because the code has changed meanwhile.")
     return {"failures": sum(verdict != "passed" for verdict in runs), "runs": len(runs)}
 
 
@@ -105,7 +109,11 @@ def main() -> None:
     cases: dict[str, Callable[[], dict[str, object]]] = {"test": test, "gate": gate, "edit": edit, "repeat": repeat, "excluded": excluded}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("case", choices=cases)
-    result = cases[parser.parse_args().case]()
+    case = parser.parse_args().case
+    if case in ("edit", "excluded"):
+        # The scripts may have installed the test runner there.
+        os.environ["PATH"] += f"{os.pathsep}{CACHE / 'bin'}"
+    result = cases[case]()
     print(json.dumps(result))
     sys.exit(bool(result.get("failures")))
 
