@@ -14,7 +14,7 @@ static DRIVER: LazyLock<Option<Mutex<MockDriver>>> = LazyLock::new(|| {
     match MockDriver::new(cache, &directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             // The test harness would hide the output of `eprintln!`.
-            writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
+            io::stderr().write_all(b"SKIPPED: the mock GPU driver needs a C++ compiler\n").unwrap();
             None
         }
         built => Some(Mutex::new(built.unwrap())),
