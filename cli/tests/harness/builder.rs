@@ -63,7 +63,7 @@ impl Cluster {
 }
 
 impl ClusterBuilder {
-    /// Asks for three coordinators. They are idle most of the time, and still take twelve times
+    /// Asks for three coordinators. They are idle most of the time, and still take several times
     /// the CPU time of one.
     pub fn replicated(self) -> Self {
         Self { coordinators: 3, ..self }

@@ -20,7 +20,7 @@ pub(crate) struct Machine {
 
 /// Describes the machine `OWNER-NUMBER`, which is offered at `price` MAI an hour.
 ///
-/// It has 4 cores, 16 GiB of memory, 100 GiB of disk space and a measured speed of 40 Gop/s. Its
+/// The machine has 4 cores, 16 GiB of memory, 100 GiB of disk space and a measured speed of 40 Gop/s. Its
 /// worker is current, and runs renters' programs and containers. The offer is on demand, is billed
 /// by the second, and allows rentals from one second to one day.
 pub(crate) fn machine(name: &str, price: &str) -> Machine {
