@@ -73,6 +73,25 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
 }
 
 #[test]
+fn a_failed_task_changes_its_volume_once_and_caches_its_models_there() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let mut cluster = Cluster::start();
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, OWN);
+    me.add_worker(&mut cluster, OWN);
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    cluster.workers.iter().for_each(|worker| me.wait_for_machine(worker, "storage"));
+    me.stdout_of("volume create models", "");
+    let run = format!("{RUN} --volume models:/root/.cache/huggingface -- sh -c");
+    let failed = me.run(&run, "echo entry >> $HF_HOME/log; cat $HF_HOME/log; exit 3");
+    assert_eq!((failed.status, failed.stdout.as_str()), (3, "entry\n"), "{failed:?}");
+    me.stdout_of("volume get models -o back", "");
+    assert_eq!(fs::read_to_string(me.directory.join("back/log")).unwrap(), "entry\n");
+}
+
+#[test]
 fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
     if needs::lacks_containers(&["prometheus"]) {
         return;

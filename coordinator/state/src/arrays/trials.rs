@@ -53,7 +53,9 @@ impl State {
 /// another machine could run them.
 pub(super) fn is_unproven(state: &State, row: &ArrayRow, machine: MachineId) -> bool {
     let job = row.id;
-    let runs_once = row.spec.gang || state.arrays.interactive.contains(&job);
+    // A failed task has saved its volumes, so another machine would repeat its changes.
+    let writes_volume = state.mounts(job).iter().any(|of| of.writable);
+    let runs_once = row.spec.gang || writes_volume || state.arrays.interactive.contains(&job);
     if !row.runs_program || runs_once || has_succeeded(state, job, machine) {
         return false;
     }

@@ -313,7 +313,7 @@ impl<'a> TaskDispatcher<'a> {
                         return Err(self.cannot_start(error));
                     }
                     launcher = None;
-                    self.handle_launcher_crash(requests).await;
+                    self.handle_launcher_crash(requests, &mut stop).await;
                 }
                 LauncherResponse::Idle if self.wait_for_more(&mut stop).await => {}
                 LauncherResponse::Idle => break,
@@ -484,17 +484,27 @@ impl<'a> TaskDispatcher<'a> {
 
     /// Handles a launcher that died, killed by one of its tasks or by the OOM killer. Its tasks are
     /// retried one at a time to find the culprit, and several times, since a local user may have
-    /// killed it.
-    async fn handle_launcher_crash(&self, requests: Vec<LaunchRequest>) {
+    /// killed it. A task that writes to a volume fails at once instead, because it would repeat its
+    /// changes.
+    async fn handle_launcher_crash(&self, requests: Vec<LaunchRequest>, stop: &mut StopListener) {
+        // Whatever stops this worker may have killed the launcher too, and the task then resumes.
+        let has_changed_volume = self.array.volumes.iter().any(|of| of.writable)
+            && !self.prepared.is_workspace()
+            && timeout(STOP_SIGNAL_WAIT, stop.next()).await.is_err()
+            && !self.pending().stop.is_set();
         let alone = match requests.as_slice() {
             [request] => Some(request).filter(|request| {
-                self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX
+                has_changed_volume
+                    || self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX
             }),
             _ => None,
         };
         if let Some(request) = alone {
             let (end, code) = (SIGNALLED.to_owned(), Signal::KILL.as_raw());
-            let record = TaskRecord { end, code, ..initial_record(request) };
+            let mut record = TaskRecord { end, code, ..initial_record(request) };
+            if has_changed_volume {
+                self.checkpoints.end(request.index, &mut record).await;
+            }
             return self.finish_attempt(request, record.into()).await;
         }
         let mut pending = self.pending();
