@@ -68,6 +68,16 @@ const FIRST_REPORT_DELAY: Duration = Duration::from_millis(20);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The default `PATH` of tasks.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The variables that size thread pools, which would otherwise span the whole machine. OpenBLAS,
+/// MKL and PyTorch follow `OMP_NUM_THREADS`. Their own variables stay unset, because those would
+/// override a value that the job gives it.
+const THREAD_VARIABLES: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "RAYON_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "GOMAXPROCS",
+];
 
 /// Runs tasks one after another, reusing resources whose setup would cost more than a short task.
 #[derive(Debug)]
@@ -256,12 +266,18 @@ impl TaskExecutor {
             let (input, pipe) = Input::open()?;
             (self.stdin, stdin) = (input, pipe.into());
         }
+        // The build of a Python environment requests no cores.
+        let threads = (request.cores > 0)
+            .then(|| THREAD_VARIABLES.map(|name| (name, request.cores.to_string())));
         let mut command = Command::new(&self.program_lookup.2);
         command
             .args(argv)
             .env_clear()
             .env("PATH", PATH)
             .env("HOME", working_dir)
+            // Without this, Python buffers 8 KiB of output, which a killed task would lose.
+            .env("PYTHONUNBUFFERED", "1")
+            .envs(threads.into_iter().flatten())
             .envs(setup.base_env.iter().map(verbatim))
             .env("MATRIXAI_JOB", &setup.job)
             .env("MATRIXAI_INDEX", request.visible_index().to_string())

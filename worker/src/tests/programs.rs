@@ -6,7 +6,8 @@ use super::{Worker, cluster, run_test};
 use crate::config::Programs;
 use matrixai_proto::v1::{
     ArrayTask, Batch, BlocksDone, Bundle, Container, Custody, OutputPart, Program, ReturnTask,
-    TaskRecord, TaskRecords, assignment::Task, command::Kind, worker_message::Kind as FromWorker,
+    TaskRecord, TaskRecords, Variable, assignment::Task, command::Kind,
+    worker_message::Kind as FromWorker,
 };
 use prost::Message as _;
 use std::{
@@ -190,6 +191,28 @@ fn shutdown_gives_a_grace_period_and_reports_finished_tasks() {
             matches!(&reported[..], [Kind::BlocksDone(done)] if (done.first, done.count) == (0, 1)),
             "{reported:?}"
         );
+    });
+}
+
+#[test]
+fn the_default_environment_follows_the_request_and_yields_to_the_job() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, mut config) = cluster(dir.path()).await;
+        config.cores = 2;
+        let worker = Worker::start(config).await;
+        let mut link = fake.session().await;
+        let own = Variable { name: "OMP_NUM_THREADS".to_owned(), value: "7".to_owned() };
+        let cases = [(1, None, "1 1\n"), (2, None, "1 2\n"), (1, Some(own), "1 7\n")];
+        for (number, (cores, variable, expected)) in (1u8..).zip(cases) {
+            let script = "echo $PYTHONUNBUFFERED $OMP_NUM_THREADS";
+            let mut lease = ArrayTask { job: vec![number; 20], cores, ..array(1, script, &[]) };
+            lease.program.as_mut().unwrap().env.extend(variable);
+            link.assign(&format!("array/{number}/1"), Task::Array(lease)).await;
+            let task = done(&mut link, &fake.store).await.remove(0);
+            assert_eq!(String::from_utf8(task.stdout).unwrap(), expected);
+        }
+        worker.stop().await;
     });
 }
 

@@ -177,7 +177,12 @@ async fn prepare(
                 Some(_) | None => None,
             };
             meter.report(job, array, packed.saturating_add(pulled));
-            let mut plan = planning::complete(plan, job, &container).await?;
+            let caches = planning::CacheSettings {
+                job_env: program.env.iter().cloned().collect(),
+                mount_points: volumes.iter().map(|mount| mount.path.clone()).collect(),
+                is_workspace: prepared.is_workspace(),
+            };
+            let mut plan = planning::complete(plan, job, &container, caches).await?;
             PreparedJob {
                 volumes: volumes::mount(job, array, volumes, Arc::make_mut(&mut plan)).await?,
                 container: Some(plan),

@@ -84,8 +84,6 @@ impl ContainerPlan {
             has_run: Arc::default(),
         };
         plan.set("HOME", "/root");
-        // Without this, Python buffers 8 KiB of output when writing to a pipe.
-        plan.set("PYTHONUNBUFFERED", "1");
         plan.env.extend(variables(&resources.settings.env));
         plan
     }

@@ -19,9 +19,49 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::DISK_GIB;
 use rustix::io::Errno;
 use std::{
+    collections::BTreeMap,
     io,
+    path::Path,
     sync::{Arc, atomic::Ordering},
 };
+
+/// The parts of a job that decide where libraries cache their downloads.
+#[derive(Debug, Default)]
+pub(in crate::run::array) struct CacheSettings {
+    pub(in crate::run::array) job_env: BTreeMap<String, String>,
+    /// The paths at which the job's volumes are mounted.
+    pub(in crate::run::array) mount_points: Vec<String>,
+    pub(in crate::run::array) is_workspace: bool,
+}
+
+impl CacheSettings {
+    /// Returns the directory in which a library caches its downloads: its usual one below one of
+    /// `roots` if a volume is mounted there, and otherwise one in the account's cache. Returns
+    /// `None` if the job has chosen the location of all caches itself.
+    fn location(&self, library: &str, roots: &[String]) -> Option<String> {
+        if self.job_env.contains_key("XDG_CACHE_HOME") {
+            return None;
+        }
+        let overlaps_volume = |dir: &String| {
+            let overlaps = |mount: &String| {
+                Path::new(dir).starts_with(mount) || Path::new(mount).starts_with(dir)
+            };
+            self.mount_points.iter().any(overlaps)
+        };
+        let in_volume = roots.iter().map(|root| format!("{root}/{library}")).find(overlaps_volume);
+        Some(in_volume.unwrap_or_else(|| format!("{RESERVED_DIR}/cache/{library}")))
+    }
+
+    /// Returns the directories below which the job's libraries would usually cache their downloads.
+    fn roots(&self, plan: &ContainerPlan) -> Vec<String> {
+        let home = self.job_env.get("HOME").map(String::as_str).or_else(|| plan.variable("HOME"));
+        // The working directory of a workspace becomes its home.
+        let homes = home.into_iter().chain(self.is_workspace.then_some(plan.working_dir.as_str()));
+        let of_image = plan.variable("XDG_CACHE_HOME").map(str::to_owned);
+        let below_homes = homes.map(|home| format!("{}/.cache", home.trim_end_matches('/')));
+        of_image.into_iter().chain(below_homes).collect()
+    }
+}
 
 /// Downloads a job's layers and files, and returns its plan and the number of layer bytes
 /// downloaded. `has_files` says whether tasks have input or output files.
@@ -108,17 +148,19 @@ pub(in crate::run::array) async fn complete(
     mut plan: ContainerPlan,
     job: &Job,
     container: &v1::Container,
+    caches: CacheSettings,
 ) -> Result<Arc<ContainerPlan>, PrepareError> {
     if let Some(wanted) = &container.environment {
         plan = environment::provide(job, plan, container.image.as_ref(), wanted).await?;
     }
     let before = plan.clone();
-    Ok(Arc::new(blocking(move || with_cache(plan)).await.map_err(|error| before.failure(&error))?))
+    let plan = blocking(move || with_cache(plan, &caches)).await;
+    Ok(Arc::new(plan.map_err(|error| before.failure(&error))?))
 }
 
 /// Mounts the account's cache directory, emptying it first if it exceeds its quota. This call
 /// blocks.
-fn with_cache(mut plan: ContainerPlan) -> io::Result<ContainerPlan> {
+fn with_cache(mut plan: ContainerPlan, caches: &CacheSettings) -> io::Result<ContainerPlan> {
     // Use one cache per UID, because a user cannot write to directories that another user
     // created.
     let (name, target) = (format!("cache-{}", plan.user.uid), format!("{RESERVED_DIR}/cache"));
@@ -129,10 +171,13 @@ fn with_cache(mut plan: ContainerPlan) -> io::Result<ContainerPlan> {
     let complaint = format!("its cache has more than {} MiB and will be emptied", bytes >> 20);
     plan.share(&dir, &target, complaint)?;
     plan.set("MATRIXAI_CACHE", &target);
-    for (name, within) in [("HF_HOME", "huggingface"), ("TORCH_HOME", "torch")] {
+    let roots = caches.roots(&plan);
+    for (name, library) in [("HF_HOME", "huggingface"), ("TORCH_HOME", "torch")] {
         // Keep the image's own setting, because the image may ship models there.
-        if plan.variable(name).is_none() {
-            plan.set(name, &format!("{target}/{within}"));
+        if plan.variable(name).is_none()
+            && let Some(location) = caches.location(library, &roots)
+        {
+            plan.set(name, &location);
         }
     }
     Ok(plan)
@@ -162,6 +207,26 @@ fn blame_disk(failure: PrepareError) -> PrepareError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libraries_cache_in_a_volume_at_their_usual_location() {
+        let roots = ["/root/.cache".to_owned()];
+        let (usual, shared) = ("/root/.cache/huggingface", "/.matrixai/cache/huggingface");
+        for (mount_point, expected) in [
+            ("/root/.cache/huggingface", usual),
+            ("/root/.cache/huggingface/hub", usual),
+            ("/root", usual),
+            ("/root/.cache/torch", shared),
+            ("/data", shared),
+        ] {
+            let mount_points = vec![mount_point.to_owned()];
+            let caches = CacheSettings { mount_points, ..CacheSettings::default() };
+            assert_eq!(caches.location("huggingface", &roots).as_deref(), Some(expected));
+        }
+        let job_env = BTreeMap::from([("XDG_CACHE_HOME".to_owned(), "/data".to_owned())]);
+        let caches = CacheSettings { job_env, ..CacheSettings::default() };
+        assert_eq!(caches.location("torch", &roots), None);
+    }
 
     #[test]
     fn a_full_disk_is_the_machines_fault_and_a_malformed_layer_is_the_jobs() {
