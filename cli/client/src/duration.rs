@@ -1,28 +1,23 @@
-//! Parsing and formatting of durations on the command line and in files: `90` or `90s`, `30min`,
-//! `2h`, `3d`.
+//! Parsing and formatting of durations on the command line and in files: `90` or `90s`, `1.5h`,
+//! `1h30m`, `01:30:00`.
 
-use serde::{Deserialize, Deserializer, de::Error as _};
+use crate::quantity::{deserialize_with, scaled, split_number};
+use serde::Deserializer;
 
-/// Parses a duration into seconds. A plain number means seconds.
+const SECOND_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Parses a duration into seconds, rounded up. A plain number means seconds.
+///
+/// A duration is one or more numbers with units, as in `1.5h` and `1h30m`, or it has one of Slurm's
+/// forms `MM:SS`, `HH:MM:SS`, `D-HH`, `D-HH:MM` and `D-HH:MM:SS`.
 ///
 /// # Errors
-/// Returns a message if the text is not a whole number with a known unit, or if it overflows.
+/// Returns a message if the text has none of these forms, or if it overflows.
 pub fn seconds(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit {
-        "" | "s" => 1,
-        "min" | "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => {
-            return Err(
-                "a duration is a whole number with the unit s, min, h or d, such as 2h".to_owned()
-            );
-        }
-    };
-    let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
-    seconds.ok_or_else(|| "the duration is not a number or is too long".to_owned())
+    with_default_unit(text, SECOND_MS)
 }
 
 /// Parses a duration like [`seconds`], but rejects zero.
@@ -50,7 +45,7 @@ pub fn short_seconds(text: &str) -> Result<u32, String> {
 /// # Errors
 /// Fails like [`seconds`].
 pub fn minutes(text: &str) -> Result<u64, String> {
-    with_default_unit(text, "min")
+    with_default_unit(text, MINUTE_MS)
 }
 
 /// Parses a duration into seconds. A plain number means hours.
@@ -58,7 +53,7 @@ pub fn minutes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Fails like [`seconds`].
 pub fn hours(text: &str) -> Result<u64, String> {
-    with_default_unit(text, "h")
+    with_default_unit(text, HOUR_MS)
 }
 
 /// Parses a duration into days, rounded up. A plain number means days.
@@ -66,7 +61,7 @@ pub fn hours(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Fails like [`seconds`].
 pub fn days(text: &str) -> Result<u32, String> {
-    let days = with_default_unit(text, "d")?.div_ceil(86_400);
+    let days = with_default_unit(text, DAY_MS)?.div_ceil(86_400);
     u32::try_from(days).map_err(|_| "the duration is too long".to_owned())
 }
 
@@ -75,20 +70,73 @@ pub fn days(text: &str) -> Result<u32, String> {
 /// # Errors
 /// Fails like [`seconds`].
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    match text.strip_suffix("ms").unwrap_or(text).parse() {
-        Ok(milliseconds) => Ok(milliseconds),
-        Err(_) => {
-            seconds(text)?.checked_mul(1_000).ok_or_else(|| "the duration is too long".to_owned())
-        }
-    }
+    parse_ms(text, 1)
 }
 
-fn with_default_unit(text: &str, unit: &str) -> Result<u64, String> {
-    if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        seconds(&format!("{text}{unit}"))
-    } else {
-        seconds(text)
+/// Parses a duration into seconds, rounded up. A plain number has the unit `default_ms`.
+fn with_default_unit(text: &str, default_ms: u64) -> Result<u64, String> {
+    Ok(parse_ms(text, default_ms)?.div_ceil(SECOND_MS))
+}
+
+fn parse_ms(text: &str, default_ms: u64) -> Result<u64, String> {
+    let text = text.trim();
+    let ms = match split_number(text) {
+        (number, "") => scaled(number, default_ms),
+        _ if text.contains([':', '-']) => clock_ms(text),
+        _ => terms_ms(text),
+    };
+    ms.ok_or_else(|| {
+        "a duration is a number with the unit s, min, h or d, such as 2h, 1.5h, 1h30m or 01:30:00"
+            .to_owned()
+    })
+}
+
+/// Adds up numbers with units, such as `1h 30min`. The units must be in descending order.
+fn terms_ms(text: &str) -> Option<u64> {
+    let (mut rest, mut total, mut previous_unit) = (text, 0_u64, u64::MAX);
+    while !rest.is_empty() {
+        let (number, after) = split_number(rest);
+        let after = after.trim_start();
+        let end = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
+        let (name, after) = after.split_at(end);
+        let unit = unit_ms(name).filter(|unit| *unit < previous_unit)?;
+        total = total.checked_add(scaled(number, unit)?)?;
+        (rest, previous_unit) = (after.trim_start(), unit);
     }
+    Some(total)
+}
+
+fn unit_ms(name: &str) -> Option<u64> {
+    Some(match name.to_ascii_lowercase().as_str() {
+        // Some tools read a capital M as months.
+        _ if name == "M" => return None,
+        "ms" => 1,
+        "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
+        "m" | "min" | "mins" | "minute" | "minutes" => MINUTE_MS,
+        "h" | "hr" | "hrs" | "hour" | "hours" => HOUR_MS,
+        "d" | "day" | "days" => DAY_MS,
+        "w" | "week" | "weeks" => 7 * DAY_MS,
+        _ => return None,
+    })
+}
+
+/// Reads Slurm's forms. Only the first field may reach the next larger unit, as in `48:00:00`.
+fn clock_ms(text: &str) -> Option<u64> {
+    let (days, clock) =
+        text.split_once('-').map_or((None, text), |(days, clock)| (Some(days), clock));
+    let fields: Vec<&str> = days.into_iter().chain(clock.split(':')).collect();
+    let units = [DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS];
+    let units = match (days, fields.len()) {
+        (Some(_), count @ 2..=4) => &units[..count],
+        (None, count @ 2..=3) => &units[units.len() - count..],
+        _ => return None,
+    };
+    let (mut total, mut limit) = (0_u64, u64::MAX);
+    for (field, unit) in fields.into_iter().zip(units) {
+        total = total.checked_add(scaled(field, *unit).filter(|ms| *ms < limit)?)?;
+        limit = *unit;
+    }
+    Some(total)
 }
 
 const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
@@ -120,33 +168,12 @@ pub fn format_approx(seconds: u64) -> String {
     if shown.is_empty() { "0s".to_owned() } else { shown }
 }
 
-/// A duration in a job file: a number of seconds, or text with a unit.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum RawDuration {
-    Number(u64),
-    Text(String),
-}
-
-fn deserialize_duration<'de, D: Deserializer<'de>, T>(
-    from: D,
-    read: fn(&str) -> Result<T, String>,
-) -> Result<T, D::Error> {
-    let text = match RawDuration::deserialize(from)
-        .map_err(|_| D::Error::custom("expected a duration such as 90 or \"2h\""))?
-    {
-        RawDuration::Number(number) => number.to_string(),
-        RawDuration::Text(text) => text,
-    };
-    read(&text).map_err(D::Error::custom)
-}
-
 /// Deserialises a duration with [`seconds`].
 ///
 /// # Errors
 /// Fails like [`seconds`].
 pub fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    deserialize_duration(from, seconds)
+    deserialize_with(from, seconds)
 }
 
 /// Deserialises a duration with [`some_seconds`].
@@ -154,7 +181,7 @@ pub fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 /// # Errors
 /// Fails like [`seconds`].
 pub fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    deserialize_duration(from, some_seconds)
+    deserialize_with(from, some_seconds)
 }
 
 /// Deserialises a duration with [`short_seconds`].
@@ -162,7 +189,7 @@ pub fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 /// # Errors
 /// Fails like [`seconds`].
 pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
-    deserialize_duration(from, short_seconds)
+    deserialize_with(from, short_seconds)
 }
 
 /// Deserialises an optional duration with [`short_time`].
@@ -178,13 +205,14 @@ pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
 
     #[test]
     fn times_have_units_or_are_seconds() {
         let times = ["90", "90s", "30min", "5m", "2h", "3d"].map(seconds);
         assert_eq!(times, [90, 90, 1_800, 300, 7_200, 259_200].map(Ok));
         assert!(
-            ["", "h", "2w", "1.5h", "-1h", "18446744073709551615h"]
+            ["", "h", "2y", "1,5h", "-1h", "18446744073709551615h"]
                 .map(seconds)
                 .iter()
                 .all(Result::is_err)
@@ -203,12 +231,27 @@ mod tests {
             [200, 200, 5_000, 60_000].map(Ok)
         );
         assert!(
-            ["", "ms", "-1ms", "1.5s", "18446744073709551615s"]
+            ["", "ms", "-1ms", "1..5s", "18446744073709551615s"]
                 .map(milliseconds)
                 .iter()
                 .all(Result::is_err)
         );
-        assert!(["", "h", "99999999999999999999", "1.5"].map(hours).iter().all(Result::is_err));
+        assert!(["", "h", "99999999999999999999", "."].map(hours).iter().all(Result::is_err));
+    }
+
+    #[test]
+    fn fractions_sums_and_the_forms_of_slurm_are_accepted() {
+        for text in ["1.5h", "1h30m", "1h 30min", "1.5 Hours", "01:30:00", "90:00", "0-1:30"] {
+            assert_eq!(seconds(text), Ok(5_400), "{text}");
+        }
+        assert_eq!(
+            ["2-12", "1-00:00:05", "48:00:00", "2w", "0.1s", "1500ms"].map(seconds),
+            [216_000, 86_405, 172_800, 1_209_600, 1, 2].map(Ok)
+        );
+        assert_eq!((hours("1.5"), milliseconds("1.5s")), (Ok(5_400), Ok(1_500)));
+        for text in ["1h30", "30m1h", "1h1h", "1:60", "1-24", "1:2:3:4", "1:", "6M", "2027-01-04"] {
+            assert!(seconds(text).is_err(), "{text}");
+        }
     }
 
     #[test]
@@ -238,7 +281,8 @@ mod tests {
             toml::from_str::<File>(text).map(|file| file.limit).map_err(|error| error.to_string())
         };
         assert_eq!((limit("limit = 90"), limit("limit = '1h'")), (Ok(90), Ok(3_600)));
-        assert!(limit("limit = '1w'").is_err_and(|reason| reason.contains("such as 2h")));
-        assert!(limit("limit = 1.5").is_err_and(|reason| reason.contains("2h")));
+        assert!(limit("limit = '1y'").is_err_and(|reason| reason.contains("such as 2h")));
+        assert_eq!((limit("limit = 1.5"), limit("limit = 01:30:00")), (Ok(2), Ok(5_400)));
+        assert!(limit("limit = true").is_err_and(|reason| reason.contains("2h")));
     }
 }

@@ -53,6 +53,7 @@ pub mod model;
 pub mod money;
 mod observer;
 pub mod proof;
+mod quantity;
 pub mod query;
 pub mod receipt;
 pub mod sizes;

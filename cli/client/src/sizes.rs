@@ -1,34 +1,20 @@
-//! Parsing of sizes on the command line and in files: `512MiB`, `2GiB`, `100GB`.
+//! Parsing of sizes on the command line and in files: `512MiB`, `1.5GiB`, `100GB`.
+
+use crate::quantity::{deserialize_with, scaled, split_number};
+use serde::Deserializer;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+/// The prefixes of the units, in ascending order.
+const PREFIXES: [&str; 5] = ["k", "m", "g", "t", "p"];
 
-/// Parses a size into bytes. A plain number means bytes.
+/// Parses a size into bytes, rounded up. A plain number means bytes. `GB` is a decimal unit, and
+/// `GiB`, `Gi` and `G` are binary ones, in upper or lower case.
 ///
 /// # Errors
-/// Returns a message if the text is not a whole number with a known unit, or if it overflows.
+/// Returns a message if the text is not a number with a known unit, or if it overflows.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let (digits, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let multiplier = match unit.trim() {
-        "" => Some(1),
-        "kB" | "KB" => Some(1_000),
-        "MB" => Some(1_000_000),
-        "GB" => Some(1_000_000_000),
-        "KiB" | "Ki" | "k" | "K" => Some(1 << 10),
-        "MiB" | "Mi" | "m" | "M" => Some(MIB),
-        "GiB" | "Gi" | "g" | "G" => Some(GIB),
-        "TiB" | "Ti" | "t" | "T" => Some(1 << 40),
-        _ => None,
-    };
-    multiplier
-        .and_then(|multiplier| digits.parse::<u64>().ok()?.checked_mul(multiplier))
-        .ok_or_else(|| {
-            format!(
-                "{text:?} is not a size: expected a whole number with KiB, MiB, GiB, MB or GB, such as \
-                 2GiB"
-            )
-        })
+    in_units(text, 1)
 }
 
 /// Parses a size into MiB, rounded up. A plain number means MiB.
@@ -48,11 +34,43 @@ pub fn gibibytes(text: &str) -> Result<u32, String> {
         .map_err(|_| format!("{text} is larger than any machine's capacity"))
 }
 
-fn in_units(text: &str, unit: u64) -> Result<u64, String> {
-    match text.parse::<u64>() {
-        Ok(units) => Ok(units),
-        Err(_) => bytes(text).map(|bytes| bytes.div_ceil(unit)),
+/// Deserialises a size with [`mebibytes`].
+pub(crate) fn in_mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    deserialize_with(from, mebibytes)
+}
+
+/// Deserialises a size with [`gibibytes`].
+pub(crate) fn in_gibibytes<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    deserialize_with(from, gibibytes)
+}
+
+fn in_units(text: &str, default_unit: u64) -> Result<u64, String> {
+    let (number, name) = split_number(text.trim());
+    let unit = if name.is_empty() { Some(default_unit) } else { unit_bytes(name.trim_start()) };
+    // A fraction of a byte is more likely a size whose unit was forgotten.
+    let unit = unit.filter(|unit| *unit > 1 || !number.contains('.'));
+    let bytes = unit.and_then(|unit| scaled(number, unit)).ok_or_else(|| {
+        format!(
+            "{text:?} is not a size: expected a number with a unit such as MiB, GiB, MB or GB, as \
+             in 2GiB or 1.5GB"
+        )
+    })?;
+    Ok(bytes.div_ceil(default_unit))
+}
+
+/// Returns the number of bytes in the unit with this name.
+fn unit_bytes(name: &str) -> Option<u64> {
+    let name = name.to_ascii_lowercase();
+    if name == "b" {
+        return Some(1);
     }
+    PREFIXES.into_iter().zip(1_u32..).find_map(|(prefix, power)| {
+        match name.strip_prefix(prefix)? {
+            "" | "i" | "ib" => Some(1_024_u64.pow(power)),
+            "b" => Some(1_000_u64.pow(power)),
+            _ => None,
+        }
+    })
 }
 
 #[cfg(test)]
@@ -67,12 +85,26 @@ mod tests {
             [2_048, 2_048, 2_048, 512, 2_048, 1, 0].map(Ok)
         );
         assert_eq!(["20", "20GiB", "1GB"].map(gibibytes), [20, 20, 1].map(Ok));
-        for text in ["", "GiB", "-1", "3 apples", "1.5GiB", "99999999999GiB"] {
+        for text in ["", "GiB", "-1", "3 apples", "1,5GiB", "1.2.3G", ".G", "99999999999GiB"] {
             assert!(
                 bytes(text).is_err() && mebibytes(text).is_err() && gibibytes(text).is_err(),
                 "{text}"
             );
         }
         assert!(gibibytes("4294967296").is_err());
+    }
+
+    #[test]
+    fn fractions_are_exact_and_rounded_up() {
+        assert_eq!(
+            ["1.5GiB", "1.5G", ".5 gib", "0.001", "0.25TiB"].map(mebibytes),
+            [1_536, 1_536, 512, 1, 262_144].map(Ok)
+        );
+        assert_eq!(
+            ["1.1GB", "2tb", "100B", "1.5k"].map(bytes),
+            [1_100_000_000, 2_000_000_000_000, 100, 1_536].map(Ok)
+        );
+        assert_eq!(["1.5", "500MiB", "1.5T"].map(gibibytes), [2, 1, 1_536].map(Ok));
+        assert!(bytes("1.5").is_err());
     }
 }

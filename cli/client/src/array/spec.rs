@@ -2,6 +2,8 @@
 
 use crate::{
     duration::{optional_short_time, short_time, some_time, time},
+    quantity::deserialize_with,
+    sizes::{in_gibibytes, in_mebibytes},
     text,
 };
 use matrixai_proto::v1;
@@ -109,7 +111,8 @@ pub struct ArraySpec {
     pub no_folder: bool,
     /// Files and directories, relative to the job file, to place in each task's working directory.
     /// An entry that another job of the file lists in its `outputs` is taken from that job, which
-    /// becomes a dependency. An `s3://` URL names an object or a prefix in a bucket.
+    /// becomes a dependency. An `s3://` URL names an object or a prefix in a bucket. `NAME=SOURCE`
+    /// places the source under another path.
     #[serde(default)]
     pub inputs: Vec<PathBuf>,
     /// An `s3://` prefix to which the machines upload the outputs, instead of storing them with the
@@ -186,15 +189,17 @@ pub struct ArraySpec {
     pub query: String,
     /// Machines to rent until the job ends.
     pub rent: Option<RentalSpec>,
-    /// The memory per task, in MiB. The default, 0, reserves none.
-    #[serde(default)]
+    /// The memory per task, in MiB or as text such as `"1.5GiB"`. The default, 0, reserves none.
+    /// `memory` is an alias.
+    #[serde(default, alias = "memory", deserialize_with = "in_mebibytes")]
     pub memory_mib: u64,
-    /// The free disk space that each task needs, in GiB.
-    #[serde(default)]
+    /// The free disk space that each task needs, in GiB or as text such as `"1.5TB"`. `disk` is an
+    /// alias.
+    #[serde(default, alias = "disk", deserialize_with = "in_gibibytes")]
     pub disk_gib: u32,
     /// The maximum run time per task, in seconds or as text such as `"1h"`. The default, 0, means
-    /// no limit.
-    #[serde(default, deserialize_with = "short_time")]
+    /// no limit. `time_limit` is an alias.
+    #[serde(default, alias = "time_limit", deserialize_with = "short_time")]
     pub time_limit_s: u32,
     /// The number of times that a failed task is retried. The default is 0.
     #[serde(default)]
@@ -366,7 +371,7 @@ pub fn parse_fuel(text: &str) -> Result<u64, &'static str> {
 }
 
 fn share<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
-    parse_share(&option_text(from)?).map_err(serde::de::Error::custom)
+    deserialize_with(from, parse_share)
 }
 
 /// Refuses an empty list, which would silently leave a job unencrypted.
@@ -381,15 +386,7 @@ fn owners<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
 }
 
 fn fuel<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    parse_fuel(&option_text(from)?).map(Some).map_err(serde::de::Error::custom)
-}
-
-/// Reads a number or a string of a job file as it would be written on the command line.
-fn option_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    Ok(match toml::Value::deserialize(from)? {
-        toml::Value::String(text) => text,
-        other => other.to_string(),
-    })
+    deserialize_with(from, parse_fuel).map(Some)
 }
 
 const fn one() -> u32 {

@@ -11,8 +11,8 @@ from ._errors import UsageError
 
 Money: TypeAlias = Decimal | int | str
 """An amount of MAI. Floats are refused, because they cannot represent amounts such as 0.1 exactly."""
-Duration: TypeAlias = timedelta | int | str
-"""Seconds, a timedelta (rounded up to seconds), or text such as "30min"."""
+Duration: TypeAlias = timedelta | float | str
+"""Seconds, a timedelta, or text such as "30min", "1h30m" or "01:30:00". It is rounded up to seconds."""
 FilePath: TypeAlias = str | os.PathLike[str]
 
 
@@ -29,7 +29,10 @@ class JobOptions(TypedDict, total=False):
     secrets: Sequence[str] | Mapping[str, str]
     """Names of this process's environment variables, or a mapping of names to values. No command line shows them."""
     inputs: Sequence[FilePath]
-    """Files and directories to copy into each task's working directory. Machines download an `s3://` URL directly."""
+    """Files and directories to copy into each task's working directory. Machines download an `s3://` URL directly.
+
+    "NAME=SOURCE" places an input under another name.
+    """
     upload_to: str
     """An `s3://` prefix to which the machines upload the files that `keep` names."""
     url_lifetime: Duration
@@ -51,9 +54,10 @@ class JobOptions(TypedDict, total=False):
     gpus: float
     gpu_memory: str
     """The memory required of each GPU, such as "24GB.." for at least 24 GB."""
-    memory: int | str
-    """MiB, or text such as "2GiB"."""
-    disk_gib: int
+    memory: float | str
+    """MiB, or text such as "1.5GiB"."""
+    disk_gib: float | str
+    """GiB, or text such as "1.5TB"."""
     where: str
     prefer: str
     per_machine: int
