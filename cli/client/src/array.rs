@@ -23,6 +23,7 @@ mod environment;
 mod fetch;
 mod forecast;
 mod indices;
+mod inputs;
 mod job_file;
 mod lines;
 mod listings;

@@ -1,7 +1,7 @@
 //! Moves the parts of a job that must stay off the ledger (command line, environment, files, image
 //! and secrets) into a bundle.
 
-use super::{bucket_inputs, mounts};
+use super::{bucket_inputs, inputs, mounts};
 use super::{
     directory::{self, parent_dirs},
     environment,
@@ -81,13 +81,11 @@ pub(super) fn split_off_bundle(
 ) -> Result<(Option<v1::Custody>, Option<PendingBundle>)> {
     check_options(spec)?;
     mounts::check(spec, tasks)?;
-    let inputs = spec
-        .inputs
-        .iter()
-        .filter(|path| !is_reference(path) && !is_bucket_url(path))
-        .map(|path| directory::input(path, base, observer.as_ref()))
-        .collect::<Result<Vec<_>>>()?;
-    let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
+    let inputs = inputs::of(spec, base)?;
+    let mut files: Vec<UploadEntry> = Vec::new();
+    for input in inputs.iter().filter(|of| !is_reference(of.source) && !is_bucket_url(of.source)) {
+        files.extend(directory::named_input(input.name, input.source, base, observer.as_ref())?);
+    }
     if spec.wasm.is_some() {
         files.extend(bucket_inputs::downloaded(spec, observer.as_ref())?);
     }
@@ -102,8 +100,9 @@ pub(super) fn split_off_bundle(
         || spec.internet
         || !spec.volumes.is_empty()
         || spec.gang_network() == matrixai_protocol::array::GangNetwork::Private;
-    let plain = spec.inputs.iter().all(|path| !base.join(path).is_dir())
-        && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
+    let plain = inputs.iter().all(|input| !base.join(input.source).is_dir())
+        && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX && !file.path.contains('/'))
+        && BTreeSet::from_iter(files.iter().map(|file| &file.path)).len() == files.len();
     let takes_stdin = spec.offers_stdin && tasks == 1 && !spec.open && spec.runs_program();
     let needs_bundle = in_container
         || takes_stdin
@@ -137,6 +136,7 @@ pub(super) fn split_off_bundle(
     });
     files.extend(objects);
     check_program(&spec.name, program, &files)?;
+    inputs::report_merges(&inputs, observer.as_ref());
     let mut custody = v1::Custody {
         vault: transfer::random()?.to_vec(),
         public: spec.public,
@@ -269,7 +269,8 @@ fn check_program(name: &str, program: &v1::Program, inputs: &[UploadEntry]) -> R
     match duplicate.or_else(|| {
         inputs.iter().flat_map(|file| parent_dirs(&file.path)).find(|folder| paths.contains(folder))
     }) {
-        Some(path) => Err(refused(&ArrayError::Twice { path: path.to_owned() })),
+        Some(path) => Err(refused(&ArrayError::Twice { path: path.to_owned() })
+            .with_hint(": give one input another name, as in --input NAME=PATH")),
         None => Ok(()),
     }
 }

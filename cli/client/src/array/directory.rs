@@ -36,10 +36,20 @@ const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with 
 /// Lists the files of one `--input`. A file or directory is placed under its last path component,
 /// and the contents of `.` at the top level.
 pub(crate) fn input(path: &Path, base: &Path, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
+    named_input(None, path, base, observer)
+}
+
+/// Works like [`input`], but places the file or directory under `name` if there is one.
+pub(super) fn named_input(
+    name: Option<&str>,
+    path: &Path,
+    base: &Path,
+    observer: &dyn Observer,
+) -> Result<Vec<UploadEntry>> {
     let at = base.join(path);
     let failed = |error| Error::local(&format!("read {}", at.display()), error);
     let metadata = fs::metadata(&at).map_err(failed)?;
-    let name = path.file_name().unwrap_or_default().to_str().ok_or_else(|| {
+    let name = name.or(path.file_name().unwrap_or_default().to_str()).ok_or_else(|| {
         Error::usage(format!(
             "the name of the input {} is not UTF-8: rename the file",
             path.display()

@@ -1,6 +1,7 @@
 //! Reads TOML job files, which hold one array job or a pipeline of them.
 
 use super::{
+    inputs::Input,
     prepare::{PreparedArray, assemble},
     spec::ArraySpec,
 };
@@ -99,6 +100,16 @@ fn sort_by_dependencies(mut left: Vec<ArraySpec>) -> std::result::Result<Vec<Arr
     }
     for file in &mut left {
         for input in std::mem::take(&mut file.inputs) {
+            let Input { name, source } = Input::split(&input);
+            if let Some(producer) = producers.get(source).filter(|of| **of != file.name)
+                && name.is_some()
+                && !producers.contains_key(&input)
+            {
+                return Err(format!(
+                    "{} is an output of {producer}, so it cannot be placed under another name",
+                    source.display()
+                ));
+            }
             match producers.get(&input).filter(|producer| **producer != file.name) {
                 // With `each_of`, each task already receives the outputs of the matching task in
                 // the job that it depends on.

@@ -1,7 +1,10 @@
 //! The machine requirements that a job's options imply, and the order for the machines rented for
 //! the job.
 
-use super::spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget};
+use super::{
+    inputs::Input,
+    spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget},
+};
 use crate::{Error, Result, market::OWNERS_WANTED, money::parse_mai, sizes};
 use matrixai_proto::v1;
 use matrixai_protocol::array::{GPU_E2, GangNetwork, Work};
@@ -60,8 +63,8 @@ impl Requirements {
         for_all.extend(command.interactive.then(|| "streams == \"yes\"".to_owned()));
         // Older coordinators refuse this condition, and would otherwise run the job unverified.
         for_all.extend(command.reruns.map(|_| VERIFIES.to_owned()));
-        let uses_bucket =
-            spec.upload_to.is_some() || spec.inputs.iter().any(crate::buckets::is_bucket_url);
+        let mut sources = spec.inputs.iter().map(|text| Input::split(text).source);
+        let uses_bucket = spec.upload_to.is_some() || sources.any(crate::buckets::is_bucket_url);
         for_all.extend(
             (uses_bucket && spec.wasm.is_none() || !spec.volumes.is_empty())
                 .then(|| "storage == \"yes\"".to_owned()),
@@ -178,13 +181,8 @@ fn gpu_memory(range: &str) -> Result<Vec<String>> {
     };
     let (min, max) = range.split_once("..").unwrap_or((range, ""));
     let gibibytes = |size: &str| {
-        let number = size.strip_suffix("GB").unwrap_or(size).trim();
-        let size = if number.bytes().all(|byte| byte.is_ascii_digit()) {
-            &format!("{number}GiB")
-        } else {
-            size
-        };
-        sizes::bytes(size).map(|bytes| bytes.div_ceil(1 << 30)).map_err(|_| invalid())
+        let size = size.to_ascii_lowercase();
+        sizes::gibibytes(size.strip_suffix("gb").unwrap_or(&size)).map_err(|_| invalid())
     };
     let min = (!min.is_empty()).then(|| gibibytes(min)).transpose()?;
     let max = (!max.is_empty()).then(|| gibibytes(max)).transpose()?;
@@ -209,7 +207,7 @@ mod tests {
     #[test]
     fn gpus_are_found_by_the_memory_that_they_are_sold_with() {
         let query = |range| gpu_memory(range).map(|all| all.join(" && ")).ok();
-        for range in ["24GB..", "24GB", "24", "24GiB.."] {
+        for range in ["24GB..", "24GB", "24", "24GiB..", "24gb", "23.5 GB"] {
             assert_eq!(query(range).unwrap(), "gpu_ram >= 24", "{range}");
         }
         assert_eq!(query("16GB..48GB").unwrap(), "gpu_ram >= 16 && gpu_ram <= 48");

@@ -39,6 +39,17 @@ fn files_and_lines_are_read_beside_the_array() {
 }
 
 #[test]
+fn sizes_and_durations_have_the_spellings_of_the_command_line() {
+    for keys in [
+        "memory = '1.5GiB'\ndisk = '0.5TiB'\ntime_limit = '1h30m'",
+        "memory_mib = 1536\ndisk_gib = 512\ntime_limit_s = 01:30:00",
+    ] {
+        let spec: ArraySpec = toml::from_str(&format!("name = 'n'\n{keys}")).unwrap();
+        assert_eq!((spec.memory_mib, spec.disk_gib, spec.time_limit_s), (1_536, 512, 5_400));
+    }
+}
+
+#[test]
 fn tasks_may_be_some_indices_or_elements() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("a.json"), "[\"ada lovelace\", {\"x\": 1}, 7]").unwrap();
@@ -81,6 +92,9 @@ fn an_input_that_another_job_produces_becomes_a_dependency() {
         "{}",
         both.message_with_hint()
     );
+    let renamed = job("a", "outputs = ['model.bin']") + &job("b", "inputs = ['m=model.bin']");
+    let renamed = read(Path::new("a.toml"), &renamed).unwrap_err().message_with_hint();
+    assert!(renamed.contains("model.bin is an output of a"), "{renamed}");
     assert!(read(Path::new("a.toml"), &job("a", "gpus = 17.0")).is_err());
     let rents =
         "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
