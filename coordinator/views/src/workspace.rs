@@ -140,8 +140,30 @@ impl<'a> Workspace<'a> {
         self.keeps_directory() && self.end().is_some() && is_leased
     }
 
-    /// Describes the last save in full sentences. `size` formats a number of bytes.
+    /// Whether the workspace mounts a volume for writing.
+    pub fn writes_volume(self) -> bool {
+        !self.array.volume_saves.is_empty()
+    }
+
+    /// Describes the last saves of the kept directory and of the volumes in full sentences. `size`
+    /// formats a number of bytes.
     pub fn save_text(self, size: fn(u64) -> String) -> String {
+        let volumes = self.array.volume_saves.iter().map(|volume| match volume.saved_ms {
+            0 => format!("Nothing has been saved in the volume {}.", volume.name),
+            _ => format!(
+                "The volume {} was last saved {} ago ({}).",
+                volume.name,
+                age(volume.age_ms / 1_000),
+                size(volume.bytes)
+            ),
+        });
+        let directory =
+            (self.keeps_directory() || !self.writes_volume()).then(|| self.directory_text(size));
+        Vec::from_iter(directory.into_iter().chain(volumes)).join(" ")
+    }
+
+    fn directory_text(self, size: fn(u64) -> String) -> String {
+        let place = if self.writes_volume() { " in the kept directory" } else { "" };
         let last = match self.save() {
             Some(saved) => format!(
                 "The kept directory was last saved {} ago ({}).",
@@ -152,9 +174,9 @@ impl<'a> Workspace<'a> {
                 "No directory is kept, because the workspace was started without `--keep`.".into()
             }
             None if self.end().is_none() || self.is_saving() => {
-                "Nothing has been saved yet.".into()
+                format!("Nothing has been saved{place} yet.")
             }
-            None => "Nothing has been saved.".into(),
+            None => format!("Nothing has been saved{place}."),
         };
         match self.save().and_then(|save| unsaved_ms(self.job, save)) {
             _ if self.is_saving() => format!("{last} The final save is still in progress."),
@@ -168,10 +190,17 @@ impl<'a> Workspace<'a> {
 
     /// Describes the workspace for a list, as in `workspace, saved 4 min ago (1.50 MiB)`.
     pub fn summary(self, size: fn(u64) -> String) -> String {
-        let last = self.save().map_or_else(
-            || "nothing saved".to_owned(),
-            |saved| format!("saved {} ago ({})", age(saved.age_ms / 1_000), size(saved.bytes)),
-        );
+        let saved = |age_ms: u64, bytes: u64| {
+            format!("saved {} ago ({})", age(age_ms / 1_000), size(bytes))
+        };
+        let volumes = self.array.volume_saves.iter().filter(|volume| volume.saved_ms > 0);
+        let last = match (self.save(), volumes.max_by_key(|volume| volume.saved_ms)) {
+            (Some(directory), _) => saved(directory.age_ms, directory.bytes),
+            (None, Some(volume)) => {
+                format!("volume {} {}", volume.name, saved(volume.age_ms, volume.bytes))
+            }
+            (None, None) => "nothing saved".to_owned(),
+        };
         let saving = if self.is_saving() { ", final save in progress" } else { "" };
         format!("workspace, {last}{saving}")
     }
@@ -179,13 +208,26 @@ impl<'a> Workspace<'a> {
     /// Returns the JSON view, which every view of the job has in its field `workspace`.
     pub fn json(self) -> Value {
         let saved = self.save();
-        json!({
+        let mut value = json!({
             "keeps_directory": self.keeps_directory(),
             "saved_ms": saved.map(|saved| saved.saved_ms),
             "age_s": saved.map(|saved| saved.age_ms as f64 / 1e3),
             "bytes": saved.map(|saved| saved.bytes),
             "saving": self.is_saving(),
             "end": self.end().map(WorkspaceEnd::name),
-        })
+        });
+        if self.writes_volume() {
+            let volumes = self.array.volume_saves.iter().map(|volume| {
+                let saved = (volume.saved_ms > 0).then_some(volume);
+                json!({
+                    "name": volume.name,
+                    "saved_ms": saved.map(|saved| saved.saved_ms),
+                    "age_s": saved.map(|saved| saved.age_ms as f64 / 1e3),
+                    "bytes": saved.map(|saved| saved.bytes),
+                })
+            });
+            value["volumes"] = Value::Array(volumes.collect());
+        }
+        value
     }
 }

@@ -167,6 +167,9 @@ fn actions(
     let stop = (open && own).then(|| {
         let workspace = Workspace::of(job);
         let cost = match job.array {
+            Some(_) if workspace.is_some_and(Workspace::writes_volume) => {
+                "The volumes and any kept directory are saved once more. All other files are deleted."
+            }
             Some(_) if workspace.is_some_and(Workspace::keeps_directory) => {
                 "The kept directory is saved once more. All other files are deleted."
             }

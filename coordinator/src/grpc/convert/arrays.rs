@@ -111,6 +111,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         }),
         custody: state.custody(row.id).map(Into::into),
         unsaved_volumes: state.unsaved_volumes(row.id).map(|volume| volume.name.clone()).collect(),
+        volume_saves: if whole { volume_saves(state, row.id) } else { Vec::new() },
         trust: state.trust(row.id),
         verification: super::verification::summary(state, row.id)
             .filter(|_| state.reruns(row.id).is_none()),
@@ -119,6 +120,21 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         again: whole.then(|| state.resubmit_command(row)),
         ..v1::Array::with_array_spec(&row.spec)
     }
+}
+
+/// Returns the last saves of the volumes to which an array job writes.
+fn volume_saves(state: &State, id: JobId) -> Vec<v1::VolumeSave> {
+    let written = state.mounts(id).iter().filter(|mount| mount.writable);
+    let saves = written.filter_map(|mount| state.volume(mount.volume)).map(|volume| {
+        let saved_ms = volume.manifest.is_some().then_some(volume.updated_ms);
+        v1::VolumeSave {
+            name: volume.name.clone(),
+            saved_ms: saved_ms.unwrap_or(0),
+            age_ms: saved_ms.map_or(0, |saved_ms| state.now_ms().saturating_sub(saved_ms)),
+            bytes: volume.bytes,
+        }
+    });
+    saves.collect()
 }
 
 /// Summarises the checkpoints from which an array job's tasks could resume.

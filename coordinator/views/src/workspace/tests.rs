@@ -128,6 +128,30 @@ fn the_last_save_has_an_age_and_a_size() {
 }
 
 #[test]
+fn a_workspace_with_only_volumes_shows_their_last_saves() {
+    let job = changed(job("running", ""), |array| {
+        array.checkpoint = None;
+        array.volume_saves = vec![
+            v1::VolumeSave { name: "home".to_owned(), saved_ms: 9, age_ms: 12_000, bytes: 40 },
+            v1::VolumeSave { name: "new".to_owned(), ..Default::default() },
+        ];
+    });
+    let workspace = Workspace::of(&job).unwrap();
+    assert_eq!(workspace.summary(size), "workspace, volume home saved 12 s ago (40 B)");
+    assert_eq!(
+        workspace.save_text(size),
+        "The volume home was last saved 12 s ago (40 B). Nothing has been saved in the volume new."
+    );
+    assert_eq!(
+        workspace.json()["volumes"],
+        json!([
+            { "name": "home", "saved_ms": 9, "age_s": 12.0, "bytes": 40 },
+            { "name": "new", "saved_ms": null, "age_s": null, "bytes": null },
+        ])
+    );
+}
+
+#[test]
 fn only_commands_that_can_succeed_are_offered() {
     let from = "matrixai rent --name box --image IMAGE --from ababababab";
     let fetch = "matrixai fetch ababababab";

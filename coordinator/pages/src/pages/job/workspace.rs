@@ -52,6 +52,9 @@ pub(super) async fn content(
 fn save_card(workspace: Workspace<'_>, settings: Option<&WorkspaceSettings>) -> Html {
     let directory = settings.map(|of| &of.directory).filter(|name| !name.is_empty());
     let directory = directory.map(|name| {
+        if workspace.writes_volume() {
+            return note(&html("Only <code>{}</code> and the volumes are kept.", &[name]));
+        }
         note(&html("Only <code>{}</code> is kept. Everything else is deleted at the end.", &[name]))
     });
     let last = paragraph(&prose(&workspace.save_text(units::bytes)));
