@@ -27,6 +27,7 @@ mod rent;
 mod serve;
 pub(crate) mod shape;
 mod share;
+mod spelling;
 mod ssh;
 mod storage;
 mod table;
@@ -172,11 +173,8 @@ pub(crate) enum Subcommands {
         #[arg(short, long)]
         all: bool,
     },
-    /// Show where a job runs and what it is waiting for.
-    Show {
-        /// Job id, a unique prefix of the id, or the job's name.
-        job: String,
-    },
+    /// Show where a job runs and what it is waiting for, or list your jobs.
+    Show { job: Option<String> },
     /// Print the output of a job's tasks, including running ones.
     Logs(LogsArgs),
     /// Open a shell or run a command inside a running task.

@@ -7,7 +7,7 @@ use clap::{
 use matrixai_client::{
     array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant, Verify, parse_fuel},
     duration::{seconds, short_seconds, some_seconds},
-    sizes::mebibytes,
+    sizes::{gibibytes, mebibytes},
 };
 use matrixai_protocol::array::Resources;
 use matrixai_tasks::parse_resources;
@@ -69,6 +69,7 @@ pub(crate) enum JobCommand {
     ///
     /// The data stays for as long as a job's pay can be disputed, or a listing or an open job needs it.
     /// If one of the jobs has not ended, the command acts like `job cancel` and deletes nothing.
+    /// On a terminal, it asks first in both cases.
     Delete {
         /// Jobs, each by its name or its id.
         #[arg(required = true, value_name = "JOB")]
@@ -125,9 +126,13 @@ pub(crate) enum JobCommand {
     Watch { job: String },
     /// Print the history of a job's events since its submission.
     ///
-    /// `matrixai logs` prints the output of its tasks.
-    #[command(alias = "logs")]
+    /// `job logs` prints the output of its tasks.
     Events { job: String },
+    /// Print the output of a job's tasks, like `matrixai logs`.
+    ///
+    /// Without --task and --follow, the command acts like `job events` for a job that runs no
+    /// program, and with --output json.
+    Logs(LogsArgs),
     /// Hold array jobs: running tasks finish, but no new tasks start until `job release`.
     Hold {
         #[arg(required = true, value_name = "JOB")]
@@ -313,7 +318,7 @@ pub(crate) struct RunArgs {
     pub(crate) cores: u32,
     /// GPUs per task, e.g. 2, or 0.25 for a quarter of one. A task sees only its own GPUs
     /// (CUDA_VISIBLE_DEVICES).
-    #[arg(long, default_value_t = 0.0, help_heading = PLACEMENT_HEADING)]
+    #[arg(long, default_value_t = 0.0, value_parser = parse_gpus, help_heading = PLACEMENT_HEADING)]
     pub(crate) gpus: f64,
     /// Required memory of each GPU: a minimum such as 24GB or 24GB.., or a range such as
     /// 16GB..48GB. Implies one GPU per task unless --gpus is given.
@@ -341,12 +346,13 @@ pub(crate) struct RunArgs {
     /// Query that each machine must match, e.g. 'speed.fgemm > 40e9 && region == "europe"'.
     #[arg(long = "where", value_name = "QUERY", help_heading = PLACEMENT_HEADING)]
     pub(crate) query: Option<String>,
-    /// Memory per task, e.g. 512MiB or 2GiB; a plain number means MiB. The amount is reserved, and
-    /// enforced as a limit where the machine supports that.
-    #[arg(long, visible_alias = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = PLACEMENT_HEADING)]
+    /// Memory per task, e.g. 512MiB or 1.5GiB; a plain number means MiB. The amount is reserved,
+    /// and enforced as a limit where the machine supports that.
+    #[arg(long = "memory", visible_alias = "memory-mib", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = PLACEMENT_HEADING)]
     pub(crate) memory_mib: u64,
-    /// Free disk space per task, in GiB. It is enforced as a limit only in containers.
-    #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
+    /// Free disk space per task, e.g. 100GiB; a plain number means GiB. It is enforced as a limit
+    /// only in containers.
+    #[arg(long = "disk", visible_alias = "disk-gib", value_name = "SIZE", default_value = "0", value_parser = gibibytes, help_heading = PLACEMENT_HEADING)]
     pub(crate) disk_gib: u32,
     /// How long an unreachable machine keeps its tasks before they are rescheduled, e.g. 30s or 1h,
     /// at most 1d [default: 5min]. With 0 they are rescheduled immediately.
@@ -381,7 +387,7 @@ pub(crate) struct RunArgs {
     /// Upload a file or directory and place it in each task's working directory; may be repeated.
     /// Tasks on one machine share the same copy, so it is read-only outside containers; to modify
     /// it, copy it first (`cp data.db own.db`). Machines download s3://BUCKET/KEY, an object or a
-    /// prefix, directly from your bucket.
+    /// prefix, directly from your bucket. NAME=PATH places the input under another name.
     #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) input: Vec<PathBuf>,
     /// Do not read standard input. Otherwise `run` forwards piped input to a single foreground
@@ -417,9 +423,9 @@ pub(crate) struct RunArgs {
     /// starts once the task with the same index has succeeded, and receives its output files.
     #[arg(long, value_name = "JOB", help_heading = FILES_HEADING)]
     pub(crate) each_of: Option<String>,
-    /// Maximum run time per task, e.g. 90 (seconds), 30min or 2h; 0 means no limit. The task then
-    /// receives SIGTERM and has the --grace period to exit.
-    #[arg(long, visible_alias = "time-limit", value_name = "TIME", default_value = "0", value_parser = short_seconds, help_heading = SCHEDULING_HEADING)]
+    /// Maximum run time per task, e.g. 90 (seconds), 1h30m or 01:30:00; 0 means no limit. The task
+    /// then receives SIGTERM and has the --grace period to exit.
+    #[arg(long = "time-limit", visible_alias = "time-limit-s", value_name = "TIME", default_value = "0", value_parser = short_seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) time_limit_s: u32,
     /// Stop the job if it has not completed within this time after submission, e.g. 90s, 30min or
     /// 2h.
@@ -540,6 +546,15 @@ pub(crate) struct FetchArgs {
     /// Download only the files of the task with this index.
     #[arg(long)]
     pub(crate) task: Option<u64>,
+}
+
+/// Parses a number of GPUs. Other schedulers take a model here too, so the error explains how to
+/// choose one.
+pub(super) fn parse_gpus(text: &str) -> Result<f64, &'static str> {
+    text.parse().map_err(|_| {
+        "expected a number such as 1 or 0.5. To choose a model, give its full name in a query, as \
+         in --gpus 1 --where 'gpu_model == \"A100-SXM4-80GB\"'"
+    })
 }
 
 fn parse_env_var(text: &str) -> Result<(String, String), String> {

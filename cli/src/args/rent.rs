@@ -1,10 +1,10 @@
 //! The options of `rent`, which starts a workspace.
 
-use super::ssh::PortPair;
+use super::{job::parse_gpus, ssh::PortPair};
 use clap::{Args, builder::NonEmptyStringValueParser};
 use matrixai_client::{
     duration::{seconds, short_seconds},
-    sizes::mebibytes,
+    sizes::{gibibytes, mebibytes},
 };
 use std::path::PathBuf;
 
@@ -37,6 +37,7 @@ pub(crate) struct RentArgs {
     #[arg(long, value_name = "JOB")]
     pub(crate) from: Option<String>,
     /// Upload a file or directory and place it in the working directory; may be repeated.
+    /// NAME=PATH places it under another name.
     #[arg(long, value_name = "PATH")]
     pub(crate) input: Vec<PathBuf>,
     /// Mount a volume; may be repeated. It is saved every 20 s and when the workspace ends, unless :ro
@@ -57,7 +58,7 @@ pub(crate) struct RentArgs {
     #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) cores: u32,
     /// Number of GPUs.
-    #[arg(long, default_value_t = 0.0)]
+    #[arg(long, default_value_t = 0.0, value_parser = parse_gpus)]
     pub(crate) gpus: f64,
     /// Required memory of each GPU, such as 24GB. Implies one GPU unless --gpus is given.
     #[arg(long, value_name = "RANGE")]
@@ -66,8 +67,8 @@ pub(crate) struct RentArgs {
     /// supports that.
     #[arg(long = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes)]
     pub(crate) memory_mib: u64,
-    /// Disk space in GiB [default: the machine's limit].
-    #[arg(long, value_name = "GIB", default_value_t = 0, hide_default_value = true)]
+    /// Disk space, e.g. 100GiB; a plain number means GiB [default: the machine's limit].
+    #[arg(long = "disk", visible_alias = "disk-gib", value_name = "SIZE", default_value = "0", value_parser = gibibytes, hide_default_value = true)]
     pub(crate) disk_gib: u32,
     /// Query that the machine must match, e.g. 'region == "europe"'.
     #[arg(long = "where", value_name = "QUERY")]

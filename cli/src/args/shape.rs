@@ -4,7 +4,7 @@
 use super::{
     Cli, Defaulted,
     description::{self, Description},
-    groups,
+    groups, spelling,
 };
 use clap::{
     Arg, ArgMatches, Command, CommandFactory as _, Error, FromArgMatches as _,
@@ -19,7 +19,7 @@ const WIDTH: usize = 80;
 const WIDTH_MAX: usize = 100;
 /// Aliases for subcommands, familiar from other tools. Within a command group, an alias refers to
 /// the first listed subcommand that exists, unless the group has a real subcommand of that name.
-const ALIASES: [(&str, &[&str]); 8] = [
+const ALIASES: [(&str, &[&str]); 10] = [
     ("list", &["ls"]),
     ("ps", &["ls"]),
     ("status", &["show"]),
@@ -28,6 +28,8 @@ const ALIASES: [(&str, &[&str]); 8] = [
     ("cancel", &["stop", "kill", "rm", "delete"]),
     ("stop", &["cancel", "kill", "rm", "delete"]),
     ("withdraw", &["rm", "delete"]),
+    ("delete", &["rm"]),
+    ("remove", &["rm"]),
 ];
 /// Default help texts for arguments that many subcommands share, by argument name.
 const DEFAULT_ARG_HELP: [(&str, &str); 12] = [
@@ -61,7 +63,10 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
         let defaulted = Defaulted { cluster, key, needs_cluster, uses_current_context };
         Ok(Cli { defaulted, query_error, ..cli })
     });
-    read.map_err(|error| filter_suggestions(error.format(&mut command)))
+    read.map_err(|error| {
+        let error = filter_suggestions(error.format(&mut command));
+        spelling::adapt(error, &command, args)
+    })
 }
 
 /// Whether a global option was given neither on the command line nor in the environment.

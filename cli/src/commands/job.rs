@@ -9,7 +9,7 @@ use super::{
     retry, saves, spot_check, workspace,
 };
 use crate::{
-    args::JobCommand,
+    args::{JobCommand, LogsArgs},
     inputs,
     language::cluster::{self as training, Submission},
     output,
@@ -34,6 +34,9 @@ use matrixai_views as views;
 use serde_json::{Value, json};
 
 const TABLE_EXTENSIONS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "ods"];
+/// The consequences of `job delete` for a job that has not ended.
+const ONLY_CANCELLED: &str = "A job that has not ended is only cancelled, and its tasks or its \
+    workspace lose all files that they do not save. Repeat the command to delete its stored data.";
 
 pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<()> {
     match subcommand {
@@ -49,9 +52,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::Delete { jobs, yes } => {
             // Earlier releases had `job delete` as an alias of `job cancel`, after which outputs can be fetched.
             if super::storage::any_is_open(context, &jobs).await? {
-                output::note(
-                    "A job that has not ended is only cancelled. Repeat the command to delete its data.",
-                );
+                crate::confirm::announce(ONLY_CANCELLED, yes)?;
                 return cancel(context, &jobs, "cancelled").await;
             }
             super::storage::delete_jobs(context, &jobs, yes).await
@@ -196,6 +197,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             .await
         }
         JobCommand::Events { job } => events(context, &job).await,
+        JobCommand::Logs(args) => logs(context, args).await,
         JobCommand::Cancel { jobs } => cancel(context, &jobs, "cancelled").await,
         JobCommand::Result { job, model } => {
             let client = context.client().await?;
@@ -345,6 +347,20 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
         ..ReceiptExtras::default()
     };
     context.print_result(value, verdict, || result::receipt_text_with(job, &extras))
+}
+
+/// Implements `job logs`. Earlier releases had it as an alias of `job events`, so scripts still get
+/// the events, and so do jobs whose tasks print nothing.
+async fn logs(context: &CliContext, args: LogsArgs) -> Result<()> {
+    if args.task.is_none() && !args.follow {
+        let client = context.client().await?;
+        let job = client.job(&context.resolve_id(IdKind::Job, &args.job).await?).await?;
+        let runs_program = job.array.as_ref().is_some_and(|of| views::ModelJob::of(of).is_none());
+        if context.format == output::Format::Json || !runs_program {
+            return events(context, &args.job).await;
+        }
+    }
+    outputs::logs(context, args).await
 }
 
 async fn events(context: &CliContext, job: &str) -> Result<()> {

@@ -13,7 +13,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{
-    Client, JobState, Result,
+    Client, Error, JobState, Result,
     array::{OutputChunk, OutputEvent, StreamOptions, TaskStream, refuse_model_job, task_index},
     ids::IdKind,
 };
@@ -47,21 +47,17 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let job = client.job(&id).await?;
     matrixai_client::storage::refuse_deleted(&job)?;
-    match &job.array {
-        Some(array) => refuse_model_job(array, "its tasks print no text")?,
-        None => output::note(
-            "the tasks of a training job have no output: `matrixai job watch` follows its progress",
-        ),
-    }
-    if !args.follow
-        && job.array.as_ref().and_then(|of| of.reruns.as_ref()).is_some_and(|of| of.withheld)
-    {
+    let Some(array) = &job.array else {
+        return Err(Error::usage("the tasks of a training job have no output")
+            .with_hint(": `matrixai job watch` follows its progress")
+            .named("not_found"));
+    };
+    refuse_model_job(array, "its tasks print no text")?;
+    if !args.follow && array.reruns.as_ref().is_some_and(|of| of.withheld) {
         output::note("results that are subject to checks appear when the job has ended");
     }
     let only = match args.task {
-        Some(task) => {
-            Some(client.task_position(&job.array.clone().unwrap_or_default(), task).await?)
-        }
+        Some(task) => Some(client.task_position(array, task).await?),
         None => None,
     };
     if args.follow && context.format == Format::Table {
