@@ -47,7 +47,7 @@ impl DiscoveryFile {
     }
 }
 
-/// Returns the cluster of a running `up`, waiting until it has printed its receipt; `None` if there
+/// Returns the cluster of a running `up`, waiting until it is ready; `None` if there
 /// is none or a coordinator listens at the default address.
 pub(crate) fn find(default_address: &str) -> Option<LocalCluster> {
     let path = path().filter(|path| is_locked(path))?;
@@ -61,7 +61,7 @@ fn wait_until_published(path: &Path) -> Option<LocalCluster> {
             return Some(cluster);
         }
         if !std::mem::replace(&mut notified, true) {
-            output::note("Waiting until `matrixai up` has printed its receipt.");
+            output::note("Waiting until the cluster of `matrixai up` is ready.");
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -11,6 +11,7 @@ mod measuring;
 mod participants;
 mod progress;
 mod recovery;
+mod signals;
 mod training;
 mod verdict;
 
@@ -28,6 +29,7 @@ use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use progress::Progress;
 use serde_json::{Value, json};
+use signals::StopSignals;
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -37,6 +39,9 @@ use training::DemoJob;
 /// The maximum wait for the block that contains the receipt. On a busy computer, several writer
 /// elections may fail.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
+/// The maximum wait for the list of rented machines when the cluster is stopped.
+const RENTALS_TIMEOUT: Duration = Duration::from_secs(5);
+const RECEIPT: &str = "receipt.json";
 
 pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     let started = Instant::now();
@@ -44,11 +49,11 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     let (job, workers) = DemoJob::from_args(&args)?;
     let home = ClusterDir::open(&args)?;
     let mut children = Children::default();
-    let stop = tokio::signal::ctrl_c();
-    tokio::pin!(stop);
+    let mut stop = StopSignals::listen()?;
+    let demo = (&job, may_skip_job(&args, &home));
     let outcome = tokio::select! {
-        outcome = run_demo((&workers, !args.exit), &job, &home, &mut children, started) => Some(outcome),
-        _ = &mut stop => None,
+        outcome = run_demo((&workers, !args.exit), demo, &home, &mut children, started) => Some(outcome),
+        () = stop.requested() => None,
     };
     let outcome = match outcome {
         Some(Ok(receipt)) => {
@@ -69,13 +74,20 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 tokio::select! {
                     () = children.watch() => output::note("All processes of the cluster have \
                         exited."),
-                    _ = &mut stop => {}
+                    () = stop.requested() => {}
+                }
+                // A temporary cluster's saves would be deleted with its coordinators' directories.
+                if home.persistent {
+                    tokio::select! {
+                        () = wait_for_final_saves(&mut children, &receipt.nearby) => {}
+                        () = stop.repeated() => {}
+                    }
                 }
             }
             receipt.unmet()
         }
         Some(Err(error)) => Err(error),
-        None => Err(Error::refused("interrupted by Ctrl-C before the job finished")),
+        None => Err(Error::refused("interrupted before the job finished")),
     };
     if !args.exit {
         output::hint("Stopping the cluster.");
@@ -83,6 +95,33 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     children.end().await;
     home.close(outcome.is_err());
     outcome
+}
+
+/// Whether an earlier run has finished its training job, and this one only brings the cluster back.
+fn may_skip_job(args: &UpArgs, home: &ClusterDir) -> bool {
+    let asks_for_job = args.exit || args.job.is_some() || args.csv.is_some();
+    !asks_for_job && home.path.join(RECEIPT).exists()
+}
+
+/// Shuts down the workers that may run programs, while the coordinators can still store their saves.
+///
+/// The other workers later exit together with the coordinators. A training job would otherwise see
+/// its machines leave, instead of resuming at the next start.
+async fn wait_for_final_saves(children: &mut Children, nearby: &LocalCluster) {
+    if !children.has_running_worker() {
+        return;
+    }
+    let listing = async {
+        crate::terminal::connect(&nearby.cluster, Dialer::default()).await?.list_machines().await
+    };
+    let listed = tokio::time::timeout(RENTALS_TIMEOUT, listing).await;
+    let machines: Option<Vec<v1::Machine>> = listed.ok().and_then(|reply| reply.ok());
+    let may_be_rented = |id: &str| {
+        machines.as_ref().is_none_or(|all| {
+            all.iter().any(|of| hex::encode(&of.id) == id && !of.agreement.is_empty())
+        })
+    };
+    children.drain_workers(may_be_rented).await;
 }
 
 async fn add_own_machine(
@@ -152,6 +191,16 @@ struct RunOutcome {
 }
 
 impl RunOutcome {
+    /// Describes a cluster that has been restarted without a training job.
+    fn resumed(home: &ClusterDir, quorum: &bootstrap::Quorum, rental_note: String) -> Self {
+        let value = json!({ "resumed": true, "web": quorum.web(), "cluster": quorum.grpc() });
+        let text = format!(
+            "Resumed   the existing ledger; --job, --csv or --exit runs a training job on it\n{}",
+            describe_cluster(home, quorum)
+        );
+        Self { value, text, unmet: Vec::new(), nearby: local_cluster(home, quorum), rental_note }
+    }
+
     fn unmet(&self) -> Result<()> {
         if self.unmet.is_empty() {
             return Ok(());
@@ -171,10 +220,11 @@ fn report(receipt: &RunOutcome, format: Format) {
 }
 
 /// Starts the cluster, benchmarks the workers and runs the training job. `rentable` means that the
-/// cluster stays up, so that its machines can be rented afterwards.
+/// cluster stays up, so that its machines can be rented afterwards. With `may_skip_job`, an existing
+/// ledger gets no new job and keeps its rentals.
 async fn run_demo(
     (workers, rentable): (&[f64], bool),
-    job: &DemoJob,
+    (job, may_skip_job): (&DemoJob, bool),
     home: &ClusterDir,
     children: &mut Children,
     begun: Instant,
@@ -200,7 +250,11 @@ async fn run_demo(
     let started =
         children.start_workers(&home.path, (workers, rentable), &client, &participants).await?;
     let machines: Vec<String> = started.iter().map(|worker| worker.machine.clone()).collect();
-    participants.end_rentals(&client, &machines).await?;
+    let rental_note = started.first().map(ReadyLine::rental_note).unwrap_or_default();
+    let skips_job = may_skip_job && quorum.is_restarted();
+    if !skips_job {
+        participants.end_rentals(&client, &machines).await?;
+    }
     progress.step("measuring the machines' speeds");
     let measuring = Instant::now();
     measuring::measure(&client, &participants, &machines, &units, &progress).await?;
@@ -209,6 +263,10 @@ async fn run_demo(
     participants.offer(&client, &machines, workers).await?;
     participants.fund(&client).await?;
     measuring::keep_measuring(&client, &participants, units[0]).await?;
+    if skips_job {
+        progress.end();
+        return Ok(RunOutcome::resumed(home, &quorum, rental_note));
+    }
     progress.step("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &participants.buyer).await?;
     progress.job(&id);
@@ -216,10 +274,7 @@ async fn run_demo(
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
     let receipt = build_outcome(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
-    Ok(RunOutcome {
-        rental_note: started.first().map(ReadyLine::rental_note).unwrap_or_default(),
-        ..receipt
-    })
+    Ok(RunOutcome { rental_note, ..receipt })
 }
 
 /// Downloads the model, writes the receipt and the export, and checks the receipt's claims.
@@ -263,14 +318,7 @@ async fn build_outcome(
     if !unmet.is_empty() {
         value["unmet"] = json!(unmet);
     }
-    // On a terminal, one coordinator's address is enough and fits on a line.
-    let shown = if output::is_fitted() { 1 } else { quorum.grpc().len() };
-    page.push_str(&format!("Web       {}\n", quorum.web()[..shown].join("  ")));
-    page.push_str(&format!(
-        "Cluster   export MATRIXAI_CLUSTER={}\n",
-        quorum.grpc()[..shown].join(",")
-    ));
-    page.push_str(&format!("Folder    {}\n", home.path.display()));
+    page.push_str(&describe_cluster(home, quorum));
     page.push_str(&format!("Seconds   {seconds:.1} from start to receipt\n"));
     if matches!(training, DemoJob::Perceptron(job) if job.summary().is_some()) && unmet.is_empty() {
         page.push_str(&format!("Next      matrixai predict {} FILE.csv\n", model.display()));
@@ -285,12 +333,27 @@ async fn build_outcome(
     }
     export(client, &home.path).await?;
     artifact::write(
-        &home.path.join("receipt.json"),
+        &home.path.join(RECEIPT),
         matrixai_views::sorted(value.clone()).to_string().as_bytes(),
     )?;
-    let nearby =
-        LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
+    let nearby = local_cluster(home, quorum);
     Ok(RunOutcome { value, text: page, unmet, nearby, rental_note: String::new() })
+}
+
+/// Returns the lines with the cluster's addresses and directory.
+fn describe_cluster(home: &ClusterDir, quorum: &bootstrap::Quorum) -> String {
+    // On a terminal, one coordinator's address is enough and fits on a line.
+    let shown = if output::is_fitted() { 1 } else { quorum.grpc().len() };
+    format!(
+        "Web       {}\nCluster   export MATRIXAI_CLUSTER={}\nFolder    {}\n",
+        quorum.web()[..shown].join("  "),
+        quorum.grpc()[..shown].join(","),
+        home.path.display()
+    )
+}
+
+fn local_cluster(home: &ClusterDir, quorum: &bootstrap::Quorum) -> LocalCluster {
+    LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") }
 }
 
 async fn export(client: &Client, home: &Path) -> Result<()> {

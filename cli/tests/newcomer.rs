@@ -89,6 +89,10 @@ fn up_restarts_on_its_own_directory_and_its_logs_report_no_corruption() {
         assert!(ended.stdout.contains("from start to receipt"), "{ended:?}");
         assert_eq!(ended.stderr.contains("have replayed their logs"), is_restart, "{ended:?}");
     }
+    let (up, resumed) = restart_up(&user, "cluster");
+    assert!(resumed["resumed"] == true && resumed["cluster"][0].is_string(), "{resumed}");
+    assert_eq!(user.json("job list", "").as_array().unwrap().len(), 2, "no third job");
+    up.interrupt();
     for number in 1..=3 {
         let log = user.directory.join(format!("cluster/coordinator-{number}/log.txt"));
         let log = std::fs::read_to_string(log).unwrap();
@@ -98,6 +102,24 @@ fn up_restarts_on_its_own_directory_and_its_logs_report_no_corruption() {
 
 /// A running `matrixai up` process, whose child processes end with it.
 struct Up(Child);
+
+impl Up {
+    /// Sends the signal of Ctrl-C, and waits until the cluster has stopped.
+    fn interrupt(mut self) {
+        let sent = Command::new("kill").args(["-INT", &self.0.id().to_string()]).status();
+        assert!(sent.unwrap().success());
+        self.0.wait().unwrap();
+    }
+}
+
+/// Starts `up` on an existing directory, and returns it with its JSON result.
+fn restart_up(user: &Person, directory: &str) -> (Up, Value) {
+    let mut command = user.command(PROGRAM);
+    command.args(["up", "--output", "json", "--rounds", "1", "--data", directory]);
+    let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let line = BufReader::new(up.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    (up, serde_json::from_str(&line).unwrap())
+}
 
 impl Drop for Up {
     fn drop(&mut self) {
@@ -164,4 +186,14 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
         renter.stdout_of("run --budget 2 --yes --image image.tar -- echo rented", ""),
         "rented\n"
     );
+
+    // The periodic save is 20 s away, so only the final save can store this file.
+    renter.stdout_of("rent -d --image image.tar --name night --keep project --budget 2", "");
+    renter.stdout_of("ssh night --", "echo last > project/last");
+    up.interrupt();
+    let (_up, _) = restart_up(&renter, "../up");
+    // A workspace that has resumed must end before its directory can be fetched.
+    renter.run("stop night", "");
+    renter.stdout_of("fetch night", "");
+    assert_eq!(std::fs::read_to_string(renter.directory.join("project/last")).unwrap(), "last\n");
 }

@@ -7,6 +7,7 @@
 use super::participants::{self, Participants};
 use crate::{keys, output};
 use matrixai_client::{Client, Error, Result};
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::{
@@ -17,6 +18,10 @@ use tokio::{
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum wait for a worker's graceful shutdown, which the worker itself limits to 330 s.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(345);
+/// The time after which the user is told why the cluster has not stopped yet.
+const DRAIN_NOTICE_AFTER: Duration = Duration::from_secs(2);
 const OWN_WORKER: &str = "worker-own";
 /// The CPU limit for drilling on the buyer's own worker, kept low because it competes with the
 /// trainers. Programs are not subject to it.
@@ -85,6 +90,8 @@ struct Running {
     name: String,
     child: Child,
     input: Option<ChildStdin>,
+    /// The machine id of a worker that has become ready.
+    machine: Option<String>,
 }
 
 impl Children {
@@ -137,7 +144,7 @@ impl Children {
             .take()
             .ok_or_else(|| Error::local(&action, "its standard output is not available"))?;
         let input = child.stdin.take();
-        self.running.push(Running { name: name.to_owned(), child, input });
+        self.running.push(Running { name: name.to_owned(), child, input, machine: None });
         Ok(async move {
             let mut lines = BufReader::new(stdout).lines();
             let failed = |reason: &str| {
@@ -173,17 +180,16 @@ impl Children {
             let (name, limit) = (format!("worker-{}", number + 1), limit.to_string());
             participants.give_owner_key(number, &home.join(&name))?;
             let args = worker_args(client, &[TRAINER_FLAGS, ["--cpu-limit", &limit]].concat());
-            starting.push(self.start(
-                &name,
-                &home.join(&name),
-                &args,
-                if rentable { &RENTABLE } else { &[] },
-            )?);
+            let ready =
+                self.start(&name, &home.join(&name), &args, if rentable { &RENTABLE } else { &[] });
+            starting.push((name, ready?));
         }
         // One after another, so that each has its own time limit however many share the cores.
         let mut workers = Vec::new();
-        for ready in starting {
-            workers.push(ready.await?);
+        for (name, ready) in starting {
+            let worker = ready.await?;
+            self.record_machine(&name, &worker.machine);
+            workers.push(worker);
         }
         Ok(workers)
     }
@@ -200,7 +206,46 @@ impl Children {
             &keys::read(&home.join("keys").join("buyer.key"))?,
             &home.join(OWN_WORKER),
         )?;
-        Ok(self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine)
+        let machine = self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine;
+        self.record_machine(OWN_WORKER, &machine);
+        Ok(machine)
+    }
+
+    fn record_machine(&mut self, name: &str, machine: &str) {
+        if let Some(running) = self.running.iter_mut().find(|running| running.name == name) {
+            running.machine = Some(machine.to_owned());
+        }
+    }
+
+    /// Whether a worker has not been seen to exit yet.
+    pub(super) fn has_running_worker(&self) -> bool {
+        self.running.iter().any(|running| running.machine.is_some() && running.child.id().is_some())
+    }
+
+    /// Shuts down the buyer's own worker and those of rented machines gracefully, and waits until
+    /// they have stopped their tasks, made the final saves and exited.
+    pub(super) async fn drain_workers(&mut self, is_rented: impl Fn(&str) -> bool) {
+        let mut exits = Vec::new();
+        for running in &mut self.running {
+            let may_run_programs = (running.machine.as_deref())
+                .is_some_and(|machine| running.name == OWN_WORKER || is_rented(machine));
+            // A child has no id once it has been reaped, so no other process can get the signal.
+            let pid = running.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+            if may_run_programs && pid.is_some_and(|pid| kill_process(pid, Signal::TERM).is_ok()) {
+                exits.push(running.child.wait());
+            }
+        }
+        let mut exits = std::pin::pin!(futures::future::join_all(exits));
+        if timeout(DRAIN_NOTICE_AFTER, &mut exits).await.is_ok() {
+            return;
+        }
+        output::note(
+            "Waiting until the running tasks have stopped and saved their files. A second Ctrl-C \
+             stops the cluster at once, and loses the changes since their last save.",
+        );
+        if timeout(DRAIN_TIMEOUT, exits).await.is_err() {
+            output::note("A worker has not stopped in time, so its final saves may be missing.");
+        }
     }
 
     /// Reports each child process that exits, and returns when none is left.

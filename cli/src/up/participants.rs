@@ -125,7 +125,9 @@ impl Participants {
         limits: &[f64],
     ) -> Result<()> {
         let now_ms = client.ledger_ms().await?;
-        let open_offers = client.list_offers(false).await?;
+        // The offer of a rented machine is not listed as available, but reopens after the rental.
+        let mut open_offers = client.list_offers(true).await?;
+        open_offers.retain(|of| matches!(&*of.status, "open" | "rented") && of.expires_ms > now_ms);
         for (number, ((_, trainer), (machine, limit))) in
             self.trainers.iter().zip(machines.iter().zip(limits)).enumerate()
         {
