@@ -233,7 +233,7 @@ class Cluster:
 
         Args:
             model: The directory of a model, a GGUF file, or a Hugging Face model name.
-            data: The path of a file for `matrixai train --data`, or its rows as dictionaries.
+            data: The path of a file for `matrixai train --data`, or its rows as dictionaries or a DataFrame.
             out: The directory for the result, which is created if it does not exist.
             timeout: The maximum time to wait, in seconds.
             options: See `TrainingOptions`.
@@ -264,7 +264,7 @@ class Cluster:
         Args:
             model: The directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face model name. An embedding
                 model gives embeddings.
-            requests: A list of prompts, a list of requests, or the path of a file for `matrixai infer --input`. A
+            requests: A list of prompts, a list of requests, a DataFrame, or a file for `matrixai infer --input`. A
                 request is the body of an OpenAI request, with "messages", "prompt" or "input", or a line of OpenAI's
                 batch format, with "body". Requests have their own settings, so `system`, `max_tokens` and
                 `temperature` apply only to prompts.

@@ -7,13 +7,14 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, TypeAlias, TypedDict, cast
 
+from . import _tables
 from ._errors import UsageError
 from ._options import FilePath, Money, location, money
 
-Requests: TypeAlias = FilePath | Iterable[str] | Iterable[Mapping[str, Any]]
-"""The path of an input file, a list of prompts, or a list of requests in OpenAI's format."""
+Requests: TypeAlias = FilePath | Iterable[str] | Iterable[Mapping[str, Any]] | _tables.Table
+"""The path of an input file, a list of prompts, a list of requests in OpenAI's format, or a DataFrame."""
 
 # The program has the same limit. It is checked here too, so that an endless iterator cannot fill the disk.
 _REQUESTS_MAX = 50_000
@@ -96,15 +97,22 @@ def names_machines(options: MachineOptions) -> bool:
 
 @contextmanager
 def input_file(requests: Requests) -> Iterator[str]:
-    """Yields the path of a file with the requests. A list is written to a private temporary directory."""
+    """Yields the path of a file with the requests. A list or a table is written to a private temporary directory."""
     if isinstance(requests, str | os.PathLike):
         yield location(requests)
         return
     if isinstance(requests, Mapping):
         raise UsageError("requests must be a list, not a single request")
-    items: list[Any] = [item for _, item in zip(range(_REQUESTS_MAX + 1), requests)]
+    is_table = _tables.is_table(requests)
+    source = _tables.rows(requests) if is_table else cast("Iterable[Any]", requests)
+    items: list[Any] = [item for _, item in zip(range(_REQUESTS_MAX + 1), source)]
     if not 1 <= len(items) <= _REQUESTS_MAX:
         raise UsageError(f"a batch must have 1 to {_REQUESTS_MAX} requests")
+    if is_table:
+        # The program chooses the columns, as it does for the same table in a file.
+        with _tables.rows_file(items, "prompts.jsonl") as table:
+            yield table
+        return
     are_prompts = all(isinstance(item, str) for item in items)
     if not are_prompts and not all(isinstance(item, Mapping) for item in items):
         raise UsageError("requests must be either all prompts (str) or all requests (dict)")

@@ -1,8 +1,6 @@
 """The options, the data and the result of `matrixai train`."""
 
-import json
 import os
-import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,18 +8,16 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict, cast
 
-from . import _infer_options
+from . import _infer_options, _tables
 from ._answers import InputSummary, Verification, input_of, verification_of
 from ._errors import UsageError
 from ._job import Job
 from ._options import FilePath, Money, location
 from ._program import Program
 
-Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]]
-"""A data file, directory, pattern or `hf://datasets/` URL, or rows, such as a list of dictionaries or a data set of the `datasets` library."""
+Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]] | _tables.Table
+"""A data file, directory, pattern or `hf://datasets/` URL, or rows, such as a list of dictionaries, a DataFrame or a data set of the `datasets` library."""
 
-# The program refuses a larger file. The limit is checked here too, so that an endless iterator cannot fill the disk.
-_DATA_BYTES_MAX = 256 << 20
 # The time that an interrupted local training gets to save its weights.
 _GRACE_S = 60.0
 
@@ -169,16 +165,6 @@ def _data_file(data: Examples) -> Iterator[str]:
     if isinstance(data, str | os.PathLike):
         yield location(data)
         return
-    with tempfile.TemporaryDirectory() as directory:
-        path, size = Path(directory, "examples.jsonl"), 0
-        with path.open("wb") as file:
-            for number, row in enumerate(data, 1):
-                if not isinstance(row, Mapping):
-                    raise UsageError(f"row {number} must be a dictionary, not {type(row).__name__}")
-                try:
-                    size += file.write(json.dumps(dict(row), ensure_ascii=False, allow_nan=False).encode() + b"\n")
-                except (TypeError, ValueError) as error:
-                    raise UsageError(f"row {number} cannot be written as JSON: {error}") from None
-                if size > _DATA_BYTES_MAX:
-                    raise UsageError(f"the rows take more than {_DATA_BYTES_MAX >> 20} MiB")
-        yield str(path)
+    items = _tables.rows(data) if _tables.is_table(data) else cast("Iterable[Any]", data)
+    with _tables.rows_file(items, "examples.jsonl") as path:
+        yield path
