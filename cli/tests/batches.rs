@@ -19,7 +19,7 @@ fn lines_of(person: &Person, path: &str) -> Vec<Value> {
 
 #[test]
 fn plans_and_results_name_the_columns_and_show_the_prompt_that_training_builds() {
-    let cluster = market(&["0.3"], 2);
+    let mut cluster = market(&["0.3"], 2);
     let user = Person::new(&cluster, "user");
     user.stdout_of("faucet 100", "");
     let table =
@@ -57,6 +57,16 @@ fn plans_and_results_name_the_columns_and_show_the_prompt_that_training_builds()
     let refused = user.run(&format!("{long} chosen --max-tokens 256"), "");
     assert!(refused.stderr.contains("line 1: This model's maximum context"), "{refused:?}");
     assert!(refused.status == 1 && !refused.stdout.contains("proof verify"), "{refused:?}");
+
+    // The market lists a new machine before an order can rent it.
+    let seller = Person::new(&cluster, "seller");
+    seller.add_worker(&mut cluster, "programs = 'renters'\n");
+    seller.wait_for_machine(&cluster.workers[1], "inference");
+    let machine = cluster.workers[1].text("machine");
+    seller.stdout_of("offer make --price 0.5", &machine);
+    let line = format!("{INFER} --input tasks.csv --out new --machines 1 --plan --where");
+    let refused = user.run(&line, &format!("machine == \"{machine}\""));
+    assert!(refused.status == 1 && refused.stderr.contains("being benchmarked"), "{refused:?}");
 }
 
 #[test]
@@ -74,7 +84,7 @@ fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
     user.stdout_of("stop infer", "");
 
     let collected = user.stdout_of("infer --out answers --detach --yes", "");
-    assert!(collected.contains("--budget 5   # orders the missing answers"), "{collected}");
+    assert!(collected.contains("--yes   # orders the missing answers"), "{collected}");
     let waited = user.run("infer --out answers", "");
     assert!(waited.status == 1 && waited.stderr.contains("nothing more was ordered"), "{waited:?}");
     assert_eq!(jobs(), 1);

@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPORTS_PER_PAGE: u32 = 100;
 /// The time without any machine after which a job is stopped.
 const STALLED_AFTER: Duration = Duration::from_secs(150);
+/// The time without any machine after which the user is told the reason.
+const EXPLAINED_AFTER: Duration = Duration::from_secs(5);
 /// The time after which a new job's machines count as taken. Offers that are still open match at once.
 const UNFILLED_AFTER: Duration = Duration::from_secs(5);
 /// The time in seconds for which an order waits, and for which a rented machine may be offline.
@@ -180,6 +182,7 @@ impl<'a> Collector<'a> {
         progress: &dyn Fn(&Batch),
     ) -> Result<v1::Job> {
         let (mut done, mut rejected, mut active_at) = (0, 0, Instant::now());
+        let mut is_explained = false;
         loop {
             let job = self.buyer.client.job(&self.job).await?;
             let (array, checks) = (job.array.clone().unwrap_or_default(), checks_of(&job));
@@ -192,20 +195,45 @@ impl<'a> Collector<'a> {
                 self.collect(batch).await?;
             }
             progress(batch);
+            let is_rented = checks.terms.as_ref().is_some_and(|of| of.share_e6 > 0);
             if array.leased > 0 || array.done == array.tasks {
-                active_at = Instant::now();
-            } else if active_at.elapsed() > STALLED_AFTER
-                && checks.terms.is_some_and(|of| of.share_e6 > 0)
+                (active_at, is_explained) = (Instant::now(), false);
+            } else if is_rented && self.has_only_rejected_machines(&array, &checks).await? {
+                self.stop("the answers of all its machines were rejected").await?;
+            } else if is_rented && active_at.elapsed() > STALLED_AFTER {
+                self.stop("it has no machines left").await?;
+            } else if !is_explained
+                && active_at.elapsed() > EXPLAINED_AFTER
+                && !job.reason.is_empty()
             {
-                (self.buyer.notify)(&format!(
-                    "Job {} has no machines left, and is stopped.",
-                    short_id(&self.job)
-                ));
-                self.buyer.cancel(&self.job).await?;
-                self.has_stopped = true;
+                is_explained = true;
+                let id = short_id(&self.job);
+                (self.buyer.notify)(&format!("Job {id} is waiting. {}", job.reason));
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether every machine that has worked on the job is rejected, and no other can take
+    /// over. The job's order names its machines, so waiting would not bring a replacement.
+    async fn has_only_rejected_machines(
+        &self,
+        array: &v1::Array,
+        checks: &v1::VerificationSummary,
+    ) -> Result<bool> {
+        let is_rejected = |member: &v1::ArrayMember| checks.rejected.contains(&member.machine);
+        if checks.rejected.is_empty() || !array.members.iter().all(is_rejected) {
+            return Ok(false);
+        }
+        let request = v1::ExplainArrayRequest { job: self.job.clone() };
+        Ok(self.buyer.client.explain_array(&request).await?.fit == 0)
+    }
+
+    async fn stop(&mut self, reason: &str) -> Result<()> {
+        (self.buyer.notify)(&format!("Job {} is stopped, because {reason}.", short_id(&self.job)));
+        self.buyer.cancel(&self.job).await?;
+        self.has_stopped = true;
+        Ok(())
     }
 
     /// Makes the batch's answers from this job equal to those that the ledger lists now.

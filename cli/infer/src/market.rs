@@ -8,9 +8,9 @@ use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
-    market::{OfferSearch, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
+    market::{OfferSearch, OfferedMachine, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
     money::units,
-    training::{InputReader, language::Pretrained},
+    training::{InputReader, language::Pretrained, split_speed},
     transfer::{self, Readers},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -304,14 +304,23 @@ impl Buyer {
         self.offered(&[query], ram_bytes).await
     }
 
-    /// Returns the offered machines that match all queries, best value first. Those with less than
-    /// about `ram_bytes` may be left out.
+    /// Returns the machines that can be rented and match all queries, best value first. Those with
+    /// less than about `ram_bytes` may be left out.
     pub(crate) async fn offered(&self, queries: &[&str], ram_bytes: u64) -> Result<Vec<Candidate>> {
+        let found = self.search(queries, ram_bytes).await?.into_iter().filter(is_measured);
+        Ok(found.map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
+    }
+
+    /// Counts the offered machines that match a query, but cannot be rented until they are measured.
+    pub(crate) async fn count_unmeasured(&self, query: &str) -> Result<usize> {
+        Ok(self.search(&[query], 0).await?.iter().filter(|of| !is_measured(of)).count())
+    }
+
+    async fn search(&self, queries: &[&str], ram_bytes: u64) -> Result<Vec<OfferedMachine>> {
         let able = format!("inference == \"yes\" && ram >= {}GiB", ram_bytes >> 30);
         let conditions = queries.iter().copied().chain([able.as_str()]);
         let search = OfferSearch::new(&self.account, Ranking::Value, conditions);
-        let found = self.client.search_offers(&search).await?.machines;
-        Ok(found.into_iter().map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
+        Ok(self.client.search_offers(&search).await?.machines)
     }
 
     /// Returns the machines that the account owns, borrows or rents and that match a query, fastest
@@ -406,6 +415,11 @@ impl Buyer {
         let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
         Ok(jobs.iter().filter_map(|job| rentals.get(job)).map(|of| rent_of(of, fee_bp)).sum())
     }
+}
+
+/// Whether a machine's speed is known. A search also lists the others, but no order can rent them.
+fn is_measured(offered: &OfferedMachine) -> bool {
+    split_speed(&offered.machine).is_some_and(|speed| !speed.provisional)
 }
 
 /// Returns what agreements have cost or still reserve, in minor units, including fees.

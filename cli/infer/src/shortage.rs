@@ -69,7 +69,9 @@ pub(crate) async fn shortage(
         return Ok(Error::refused(text).named("no_machines"));
     }
     let (mut rented, mut earlier) = (Vec::new(), EarlierRentals::default());
+    let mut unmeasured = 0;
     if !terms.uses_own_machines {
+        unmeasured = buyer.count_unmeasured(terms.query.as_deref().unwrap_or_default()).await?;
         rented = buyer.client.list_machines().await?;
         rented.retain(|machine| !machine.agreement.is_empty());
         earlier = EarlierRentals::of(buyer).await?;
@@ -86,7 +88,15 @@ pub(crate) async fn shortage(
         }
     };
     let earlier = earlier.describe().map(|text| format!("; {text}")).unwrap_or_default();
-    Ok(Error::refused(text + &earlier).named("no_machines").with_hint(advice))
+    let unmeasured = match unmeasured {
+        0 => String::new(),
+        number => format!(
+            "; {} on offer {} still being benchmarked, and can be rented afterwards",
+            count(number as u64, "matching machine"),
+            is_or_are(number)
+        ),
+    };
+    Ok(Error::refused(text + &unmeasured + &earlier).named("no_machines").with_hint(advice))
 }
 
 /// Describes the lack of a listing's hosts, of which `free` are too small and `rented` are busy.

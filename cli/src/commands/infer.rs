@@ -145,7 +145,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         (Err(_), Err(first)) => return Err(first.clone()),
         (totals, _) => totals?,
     };
-    report::print(context, (args, &batch), (totals, on_market), verdict)
+    report::print(context, (args, &terms, &batch), (totals, on_market), verdict)
 }
 
 /// Whether the options ask for answers, by naming the requests or the means to pay for them.

@@ -2,7 +2,7 @@
 
 use crate::{args::InferArgs, commands::CliContext, language::line, output};
 use matrixai_client::{Error, Result, format::count, money};
-use matrixai_infer::{Batch, BatchTotals, MarketTotals};
+use matrixai_infer::{Batch, BatchTotals, MarketTerms, MarketTotals};
 use matrixai_protocol::money::rounded;
 use serde_json::json;
 
@@ -37,7 +37,7 @@ fn describe_requests(batch: &Batch) -> String {
 /// Prints the result of a batch. The command fails if `verdict` does, or if all requests have.
 pub(super) fn print(
     context: &CliContext,
-    (args, batch): (&InferArgs, &Batch),
+    (args, terms, batch): (&InferArgs, &MarketTerms, &Batch),
     (totals, market): (BatchTotals, Option<MarketTotals>),
     verdict: Result<()>,
 ) -> Result<()> {
@@ -117,9 +117,15 @@ pub(super) fn print(
         0 => format!("matrixai proof verify {directory}"),
         _ if args.here => format!("matrixai infer --out {directory} --here"),
         _ if is_running => format!("matrixai infer --out {directory}"),
-        _ if args.market.own_machines => format!("matrixai infer --out {directory} --own-machines"),
+        _ if terms.uses_own_machines => format!("matrixai infer --out {directory} --own-machines"),
         _ => {
-            format!("matrixai infer --out {directory} --budget 5   # orders the missing answers")
+            // Without a usable budget, the plan chooses one that fits the missing answers.
+            let is_too_low = verdict.as_ref().is_err_and(|error| error.name() == "total_too_low");
+            let consent = match terms.budget.filter(|budget| *budget > 0 && !is_too_low) {
+                Some(budget) => format!("--budget {}", money::mai(budget)),
+                None => "--yes".to_owned(),
+            };
+            format!("matrixai infer --out {directory} {consent}   # orders the missing answers")
         }
     };
     lines.extend((failed < requests).then(|| line("Next", &next)));
