@@ -360,6 +360,9 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
     swap_model(&market.cluster, 2);
     buyer(&market.cluster, "infer --out answers").unwrap();
     challenge(&market, "answers", 2);
+    // A new sample finds other wrong answers, which the ledger would refuse to examine.
+    let repeated = buyer(&market.cluster, "dispute open answers").unwrap();
+    assert_eq!(repeated["id"], market.assert_lost(2)["id"]);
     // The rejected answers are ordered again.
     let line = format!("infer --out answers --yes --machines 1 --where {}", market.only(&[0]));
     buyer(&market.cluster, &line).unwrap();

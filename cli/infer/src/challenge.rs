@@ -13,7 +13,7 @@ use matrixai_answers::{
 use matrixai_client::proof::{RecordKind, SignedRecord};
 use matrixai_client::{
     Error, Result,
-    disputes::Challenge,
+    disputes::{Challenge, SearchRank, is_defender},
     inference::InferenceSource,
     proof::unproven,
     training::{InputReader, language::Pretrained},
@@ -23,7 +23,12 @@ use matrixai_language::transformer::WeightFile;
 use matrixai_proto::v1::{self, open_dispute::Claim};
 use matrixai_protocol::{Hash, verification::AnswerCommitment};
 use matrixai_server::offline::text_constraints;
-use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    path::Path,
+    sync::Arc,
+};
 
 /// The way in which a batch's buyer can challenge it.
 #[derive(Debug)]
@@ -36,14 +41,16 @@ pub enum BatchChallenge {
     ByAnotherHost(Vec<Challenge>),
 }
 
-/// Recomputes answers as `proof verify` does, and returns the first that differs. `open` finds the
-/// model. The call blocks.
+/// Recomputes answers as `proof verify` does, and returns the first that differs. The buyer's
+/// `earlier` challenges decide the order, as [`SearchRank`] describes. `open` finds the model. The
+/// call blocks.
 ///
 /// # Errors
 /// Fails if the directory is damaged, or the model cannot be found.
 pub fn find_wrong_answer(
     directory: &Path,
     (recomputation, thread_pool): (&Recomputation, &dyn Fn() -> ThreadPool),
+    earlier: &[v1::Dispute],
     open: impl FnOnce(&BatchSettings) -> Result<InferenceSource>,
 ) -> Result<BatchChallenge> {
     let batch = Batch::read(directory)?;
@@ -66,9 +73,15 @@ pub fn find_wrong_answer(
             .map(BatchChallenge::ByAnotherHost);
     }
     let source = open(batch.settings())?;
-    let Some(position) = first_wrong(&batch, &source, &positions, thread_pool())? else {
-        return Ok(BatchChallenge::None);
-    };
+    let is_named = matches!(recomputation, Recomputation::Requests(_));
+    let (earlier, mut wrong) = (concerning(&batch, earlier, is_named.then_some(&positions)), None);
+    for rank in SearchRank::ALL {
+        let ranked = positions_with(rank, &batch, &positions, &earlier);
+        if wrong.is_none() && !ranked.is_empty() {
+            wrong = first_wrong(&batch, &source, &ranked, thread_pool())?;
+        }
+    }
+    let Some(position) = wrong else { return Ok(BatchChallenge::None) };
     let (model, (weights, adapter)) = (&batch.pinned.model, source.map()?);
     let mut inputs: BTreeMap<_, _> =
         model.weights.files.iter().map(|file| file.sha256).zip(weights.clone()).collect();
@@ -99,6 +112,53 @@ pub fn find_wrong_answer(
     StageAnswer::new(&batch, position, stages - 1)?
         .challenge(&hidden, inputs)
         .map(BatchChallenge::Own)
+}
+
+/// Returns the disputes about the batch's jobs and machines. If the user has named answers, only the
+/// machines of those count.
+fn concerning<'a>(
+    batch: &Batch,
+    disputes: &'a [v1::Dispute],
+    named: Option<&BTreeSet<u32>>,
+) -> Vec<&'a v1::Dispute> {
+    let concerns = |dispute: &v1::Dispute| {
+        (batch.journal.answers.values())
+            .filter(|answer| named.is_none_or(|named| named.contains(&answer.position)))
+            .flat_map(|answer| &answer.stages)
+            .any(|receipt| receipt.job == dispute.job && is_defender(dispute, &receipt.machine))
+    };
+    disputes.iter().filter(|dispute| concerns(dispute)).collect()
+}
+
+/// Returns the positions of the answers that have this rank.
+fn positions_with(
+    rank: SearchRank,
+    batch: &Batch,
+    sample: &BTreeSet<u32>,
+    earlier: &[&v1::Dispute],
+) -> BTreeSet<u32> {
+    let has_rank = |answer: &&v1::ProvenAnswer| {
+        let of_its_machines = earlier.iter().copied().filter(|dispute| {
+            answer.stages.iter().any(|receipt| is_defender(dispute, &receipt.machine))
+        });
+        let is_disputed =
+            |dispute: &v1::Dispute| answer.stages.iter().any(|of| is_subject(of, dispute));
+        SearchRank::of(of_its_machines, sample.contains(&answer.position), is_disputed)
+            == Some(rank)
+    };
+    batch.journal.answers.values().filter(has_rank).map(|answer| answer.position).collect()
+}
+
+/// Returns whether a dispute is about the result that a receipt covers.
+fn is_subject(receipt: &v1::StageReceipt, dispute: &v1::Dispute) -> bool {
+    let claim = dispute.case.as_ref().and_then(|case| case.claim.as_ref());
+    let Some(v1::dispute_case::Claim::Answer(claim)) = claim else { return false };
+    let is_same = if claim.streamed {
+        claim.commitment.as_ref().is_some_and(|of| of.evidence == receipt.evidence)
+    } else {
+        claim.task == receipt.task
+    };
+    is_same && dispute.job == receipt.job && is_defender(dispute, &receipt.machine)
 }
 
 /// One machine's part of an answer.

@@ -9,7 +9,7 @@
 use matrixai_client::{
     Client, Error, Result,
     array::task_index,
-    disputes::Challenge,
+    disputes::{Challenge, SearchRank, is_defender},
     proof::{
         CheckFinding, RecordKind, ReplayDepth, SignedRecord, TrustAnchor, Verification, disputable,
         unproven,
@@ -173,34 +173,47 @@ impl WasmReceipt<'_> {
     }
 
     /// Replays tasks as [`WasmReceipt::verify`] does, and returns the first whose result differs.
-    pub(crate) fn find_difference(self, depth: ReplayDepth) -> Result<Option<Challenge>> {
+    /// The buyer's `earlier` challenges decide the order, as [`SearchRank`] describes.
+    pub(crate) fn find_difference(
+        self,
+        depth: ReplayDepth,
+        earlier: &[v1::Dispute],
+    ) -> Result<Option<Challenge>> {
         let record: v1::InferenceRecord =
             SignedRecord::read(self.0, RecordKind::Inference)?.job()?;
         let (program, lines, indices) =
             (self.program(&record)?, self.lines(&record.lines)?, self.lines(&record.indices)?);
         let replayed =
             sample(record.reports.iter().map(|report| u64::from(report.count)).sum(), depth)?;
-        let mut positions = 0..;
-        for report in &record.reports {
-            for (task, position) in self.tasks(&record, report)?.into_iter().zip(&mut positions) {
-                match replayed
-                    .contains(&position)
-                    .then(|| replay(&program, &task, &lines, &indices))
-                {
-                    Some(Err(error)) if error.name() == "unproven" => {
-                        let (job, result) = (
-                            record.job[..].try_into().map_err(unproven)?,
-                            Claim::Task(task.index as u32),
-                        );
-                        return Ok(Some(Challenge {
-                            job,
-                            result,
-                            inputs: Default::default(),
-                            uploads: Vec::new(),
-                        }));
+        let rank_of = |prover: &[u8], task: u32, position: u64| {
+            let of_its_machine = (earlier.iter())
+                .filter(|dispute| dispute.job == record.job && is_defender(dispute, prover));
+            SearchRank::of(of_its_machine, replayed.contains(&position), |dispute| {
+                let claim = dispute.case.as_ref().and_then(|case| case.claim.as_ref());
+                matches!(claim, Some(v1::dispute_case::Claim::Task(of)) if of.task == task)
+            })
+        };
+        for rank in SearchRank::ALL {
+            let mut positions = 0u64..;
+            for report in &record.reports {
+                let tasks = self.tasks(&record, report)?;
+                for (task, position) in tasks.into_iter().zip(&mut positions) {
+                    let index = task.index as u32;
+                    if rank_of(&report.prover[..], index, position) != Some(rank) {
+                        continue;
                     }
-                    replayed => replayed.transpose()?,
-                };
+                    match replay(&program, &task, &lines, &indices) {
+                        Err(error) if error.name() == "unproven" => {
+                            return Ok(Some(Challenge {
+                                job: record.job[..].try_into().map_err(unproven)?,
+                                result: Claim::Task(index),
+                                inputs: Default::default(),
+                                uploads: Vec::new(),
+                            }));
+                        }
+                        outcome => outcome?,
+                    }
+                }
             }
         }
         Ok(None)

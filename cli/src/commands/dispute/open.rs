@@ -28,7 +28,12 @@ use serde_json::json;
 pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<()> {
     let (bond_limit, signer, client) =
         (parse_mai(&args.max_bond)?, context.signer()?, context.client().await?);
-    let challenge = match find(&args)? {
+    // A key without an account and an older cluster have no challenges, and `submit` reports both.
+    let own_challenges = match client.own_account(&signer).await {
+        Ok(account) => client.challenges_of(&account[..]).await.unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+    let challenge = match find(&args, &own_challenges)? {
         BatchChallenge::Own(challenge) => challenge,
         BatchChallenge::ByAnotherHost(challenges) => {
             return ask_another_host(context, (&client, &signer), &challenges).await;
@@ -54,14 +59,22 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
         Some(dispute) => dispute.id.clone(),
         None => submit((&client, &signer), &challenge, bond_limit).await?,
     };
-    let bond = wire_mai(&client.dispute(&hex::encode(&id)).await?.cost);
-    output::note(&format!(
-        "A result differs, and dispute {} challenges it with a bond of {bond} MAI.",
-        short_id(&id)
-    ));
-    output::hint(
-        "Keep this command running until the verdict, or run it again soon: a party that stops playing loses its bond.",
-    );
+    let opened = client.dispute(&hex::encode(&id)).await?;
+    if earlier.iter().any(|of| of.id == id && !of.verdict.is_empty()) {
+        output::note(&format!(
+            "A result differs, and dispute {} has already decided it.",
+            short_id(&id)
+        ));
+    } else {
+        output::note(&format!(
+            "A result differs, and dispute {} challenges it with a bond of {} MAI.",
+            short_id(&id),
+            wire_mai(&opened.cost)
+        ));
+        output::hint(
+            "Keep this command running until the verdict, or run it again soon: a party that stops playing loses its bond.",
+        );
+    }
     let interrupted = termination_signal()?;
     let dispute = tokio::select! {
         played = play((&client, &signer), &id, challenge, args.until_closed) => played?,
@@ -88,7 +101,7 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
 }
 
 /// Recomputes the results in the directory. The call blocks.
-fn find(args: &OpenDisputeArgs) -> Result<BatchChallenge> {
+fn find(args: &OpenDisputeArgs, earlier: &[v1::Dispute]) -> Result<BatchChallenge> {
     let (folder, name) = (&args.folder, args.folder.display());
     if !folder.is_dir() {
         return Err(Error::usage(format!("{name} is not a directory")));
@@ -102,6 +115,7 @@ fn find(args: &OpenDisputeArgs) -> Result<BatchChallenge> {
         return find_wrong_answer(
             folder,
             (&recomputation, &|| resources::thread_pool(None)),
+            earlier,
             |settings| {
                 let source = open_source(settings, args.model.as_deref(), &crate::inputs::reader());
                 source.map_err(|error| error.with_hint("; --model names the model's files"))
@@ -122,7 +136,7 @@ fn find(args: &OpenDisputeArgs) -> Result<BatchChallenge> {
         if args.all { ReplayDepth::Everything } else { ReplayDepth::Challenged },
     );
     let found = if receipt.exists() {
-        receipt.find_difference(depth)?
+        receipt.find_difference(depth, earlier)?
     } else if proof::job_of(folder).is_some() {
         proof::find_difference(folder, depth, &Terminal)?
     } else {
