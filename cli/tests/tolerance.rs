@@ -338,6 +338,16 @@ fn a_running_cluster_raises_its_tolerance_and_outlives_crashes_and_new_members()
     cluster
         .until("all tolerate one", |cluster| (0..4).all(|at| cluster.status(at)["tolerates"] == 1));
 
+    // The ledger keeps no outcome for a recovery key, so the client confirms the account's new key.
+    let mut me = Person::newcomer(cluster.home.path(), "me");
+    me.env.push(("MATRIXAI_CLUSTER", cluster.addresses().join(",")));
+    let recovery = me.json("account key --key recovery.key", "");
+    let opened =
+        me.json("account new --key first.key --recovery-key", recovery["key"].as_str().unwrap());
+    let account = opened["account"].as_str().unwrap();
+    me.stdout_of(&format!("account recover {account} second.key --yes --key recovery.key"), "");
+    me.stdout_of("faucet 1 --key second.key", "");
+
     // The killed leader needs a snapshot when it returns, for which two voters must vouch.
     let away = cluster.leader();
     let known = cluster.status(away)["committed"].as_u64().unwrap();

@@ -231,7 +231,12 @@ impl Client {
             let is_refusal = |reply: &v1::SubmitReply| {
                 !reply.outcomes.is_empty() && reply.outcomes.iter().all(|of| of.code != 0)
             };
-            if claimed.as_ref().is_ok_and(|reply| !is_refusal(reply)) {
+            if let Some(reply) = claimed.as_ref().ok().filter(|reply| !is_refusal(reply)) {
+                let is_recovered = self.confirms_recovery(envelope).await;
+                if is_recovered.map_err(|error| unknown_outcome_error(envelope, error.message()))? {
+                    let done = v1::Outcome { name: "done".to_owned(), ..Default::default() };
+                    return Ok(v1::SubmitReply { index: reply.index, outcomes: vec![done] });
+                }
                 (is_sent, last) =
                     (true, "the other coordinators do not confirm the outcome".to_owned());
                 self.order.failed(position);
@@ -245,6 +250,22 @@ impl Client {
         } else {
             unreachable_error(&last)
         })
+    }
+
+    /// Returns whether an envelope is an account recovery whose effect f + 1 voters confirm. The ledger keeps no
+    /// outcomes for a recovery key that has no account, but the account's keys show the result.
+    async fn confirms_recovery(&self, envelope: &v1::Envelope) -> Result<bool> {
+        let batch: v1::Batch = bounded::decode(&envelope.payload).unwrap_or_default();
+        let [v1::Command { kind: Some(v1::command::Kind::RecoverAccount(recovery)) }] =
+            &batch.commands[..]
+        else {
+            return Ok(false);
+        };
+        let recovery_key =
+            if recovery.recovery_key.is_empty() { &envelope.key } else { &recovery.recovery_key };
+        let account: Option<v1::Account> =
+            self.confirmed(Kind::Account(recovery.account.clone())).await?;
+        Ok(account.is_some_and(|of| of.key == recovery.new_key && of.recovery_key == *recovery_key))
     }
 }
 
