@@ -65,7 +65,6 @@ pub(crate) fn coordinator(
     let mut flags = args.access.settings();
     push_path(&mut flags, "tls.cert", args.tls_cert.as_ref());
     push_path(&mut flags, "tls.key", args.tls_key.as_ref());
-    push_path(&mut flags, "tls.ca", ca);
     push_path(&mut flags, "data", args.data.as_ref());
     push(&mut flags, "listen.grpc", args.grpc.clone());
     push(&mut flags, "listen.web", args.web.clone());
@@ -75,8 +74,7 @@ pub(crate) fn coordinator(
     if !args.introduce.is_empty() {
         push(&mut flags, "introduce", Some(args.introduce.join(",")));
     }
-    let mut config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
-        .map_err(|error| config_error(&error))?;
+    let mut config = coordinator_config(args, &flags, ca)?;
     config.prints_tokens = args.access.new_cluster.is_some();
     if let Err(error) = matrixai_coordinator::memory::disable_purging() {
         output::note(&format!(
@@ -89,6 +87,31 @@ pub(crate) fn coordinator(
     }
     delay_after_disk_full();
     handle_exit(matrixai_coordinator::run(config))
+}
+
+/// Loads a coordinator's settings. Operators export `MATRIXAI_TLS_CA` for their other commands, so a
+/// coordinator that manages its own certificates ignores that variable.
+fn coordinator_config(
+    args: &CoordinatorArgs,
+    flags: &[(&'static str, String)],
+    ca: Option<&PathBuf>,
+) -> Result<matrixai_coordinator::Config> {
+    let (file, mut with_ca) = (args.config.as_deref(), flags.to_vec());
+    push_path(&mut with_ca, "tls.ca", ca);
+    let error = match matrixai_coordinator::Config::load(file, &with_ca) {
+        Ok(config) => return Ok(config),
+        Err(error) => error,
+    };
+    let exported = std::env::var_os("MATRIXAI_TLS_CA").map(PathBuf::from);
+    if exported.is_none() || exported.as_ref() != ca {
+        return Err(config_error(&error));
+    }
+    match matrixai_coordinator::Config::load(file, flags) {
+        Ok(config) if !config.tls.cert.as_os_str().is_empty() => Ok(config),
+        Ok(_) => Err(config_error(&error)
+            .with_hint("; MATRIXAI_TLS_CA sets ca, so unset that variable to run without TLS")),
+        Err(_) => Err(config_error(&error)),
+    }
 }
 
 /// Sleeps before startup if the previous attempt failed on a full disk.

@@ -171,6 +171,40 @@ fn an_invitation_does_not_bypass_the_approval_threshold() {
 }
 
 #[test]
+fn the_first_coordinator_restarts_at_every_step_of_replacing_the_ca() {
+    let mut cluster = Founded::first(&["--new-cluster"]);
+    let (home, ca) = (cluster.operator.directory.clone(), cluster.ca());
+    let read = |path: &str| fs::read_to_string(home.join(path)).unwrap();
+    let install = |from: &str, name: &str| {
+        fs::copy(home.join(from), home.join("data/certs").join(name)).unwrap();
+    };
+    let restart = |cluster: &mut Founded| {
+        cluster.coordinators[0].kill();
+        cluster.coordinators[0].restart();
+    };
+    cluster.operator.stdout_of("certs ca --dir new-certs", "");
+    fs::write(&ca, read("data/certs/ca.pem") + &read("new-certs/ca.pem")).unwrap();
+    let node = cluster.coordinators[0].text("node_key");
+    let issued = cluster.operator.json("certs node --host 127.0.0.1 --dir new-certs", &node);
+    install(issued["certificate"].as_str().unwrap(), "coordinator.pem");
+    install(issued["key"].as_str().unwrap(), "coordinator.key");
+    let renewed = read("data/certs/coordinator.pem");
+    restart(&mut cluster);
+    assert_eq!(read("data/certs/coordinator.pem"), renewed, "while both CAs are trusted");
+
+    install("new-certs/ca.pem", "ca.pem");
+    restart(&mut cluster);
+    assert_eq!(read("data/certs/coordinator.pem"), renewed, "after the old CA is removed");
+    assert!(cluster.tokens().is_empty(), "the old key certifies nobody");
+
+    // The operator's shell has the variable for its other commands.
+    install("new-certs/ca.key", "ca.key");
+    cluster.coordinators[0].restart_with("MATRIXAI_TLS_CA", &ca);
+    let tokens = cluster.tokens();
+    cluster.join(&tokens[0]);
+}
+
+#[test]
 fn a_cluster_that_was_founded_by_hand_issues_tokens_once_it_has_the_ca_key() {
     let mut cluster = Cluster::builder().replicated().tls().start();
     let home = cluster.home.path().to_owned();

@@ -51,7 +51,7 @@ pub(super) async fn provide_certificate(
     let token = (config.join_token())
         .filter(|token| earlier.as_ref().is_none_or(|earlier| earlier.token_id != token.id()));
     let Some(token) = token else {
-        if files.ca_key.exists() {
+        if files.ca_key.exists() && !files.is_certified_by_another_authority(&config.tls.ca) {
             // An issuer certifies itself at every start, so its addresses are free to change.
             let (node_key, tls_key) = (dir.signer().public_key(), files.public_key()?);
             let certificate =
@@ -83,16 +83,25 @@ pub(super) async fn provide_certificate(
     Ok(Some(redemption))
 }
 
-/// Records this coordinator as an issuer if it holds the CA's key. Returns the tokens for the ready
-/// line: one for each coordinator that a new cluster still lacks.
+/// Records this coordinator as an issuer if it holds a trusted CA's key. Returns the tokens for the
+/// ready line: one for each coordinator that a new cluster still lacks.
 pub(super) fn start_issuer(
     config: &Config,
     node: NodeAddresses,
     certificates: Option<&Certificates>,
 ) -> Result<Vec<String>, TokenError> {
-    let has_key = ManagedFiles::of(&config.data).ca_key.exists();
-    let Some(authority) = certificates.filter(|_| has_key).and_then(Certificates::authority) else {
+    let files = ManagedFiles::of(&config.data);
+    if certificates.is_none() || !files.ca_key.exists() {
         return Ok(Vec::new());
+    }
+    let Some(authority) = files.authority_certificate(&config.tls.ca) else {
+        tracing::warn!(
+            "{} is not the key of a CA in {}, so this coordinator issues no join tokens: replace it \
+             with the current CA's key, and restart the coordinator",
+            files.ca_key.display(),
+            config.tls.ca.display()
+        );
+        return TokenStore::retire(&config.data).map(|()| Vec::new());
     };
     let issuer = Issuer {
         node,

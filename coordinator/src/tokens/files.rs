@@ -58,6 +58,20 @@ impl ManagedFiles {
         Authority::from_key(&pem).map_err(|error| invalid(&self.ca_key, &error))
     }
 
+    /// Returns the certificate (DER) of the CA whose key is here, if the file `trusted` contains it.
+    pub(crate) fn authority_certificate(&self, trusted: &Path) -> Option<Vec<u8>> {
+        let (key, trusted) = (read_text(&self.ca_key).ok()??, read_text(trusted).ok()??);
+        authority::certificate_of_key(&key, &trusted)
+    }
+
+    /// Whether this coordinator's certificate comes from a CA in the file `trusted` whose key is not
+    /// here, as it does during and after the replacement of the CA.
+    pub(crate) fn is_certified_by_another_authority(&self, trusted: &Path) -> bool {
+        let issuer =
+            || authority::issuer_of(&read_text(&self.cert).ok()??, &read_text(trusted).ok()??);
+        issuer().is_some_and(|issuer| Some(issuer) != self.authority_certificate(trusted))
+    }
+
     /// Returns the public half of this coordinator's TLS key, which is created on first use.
     pub(crate) fn public_key(&self) -> Result<Vec<u8>, TokenError> {
         let pem = match read_text(&self.key)? {

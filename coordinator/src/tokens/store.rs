@@ -112,6 +112,15 @@ impl TokenStore {
         Ok(Self { data: data.to_owned(), issuer })
     }
 
+    /// Records that the coordinator of this data directory is not an issuer any more.
+    pub(crate) fn retire(data: &Path) -> Result<(), TokenError> {
+        let path = issuer_path(data);
+        if path.exists() {
+            fs::remove_file(&path).map_err(io_error("remove", &path))?;
+        }
+        Ok(())
+    }
+
     /// Returns the description of the issuer.
     pub const fn issuer(&self) -> &Issuer {
         &self.issuer

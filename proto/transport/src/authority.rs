@@ -6,7 +6,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::time::{Duration, SystemTime};
+use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
 
 /// The time by which certificates are backdated, to tolerate clock skew between machines.
 const BACKDATED: Duration = Duration::from_secs(3_600);
@@ -185,6 +187,31 @@ pub fn generate_key() -> Result<String, IssueError> {
 /// Returns [`IssueError::Certificate`] if the key is invalid.
 pub fn public_key(private_key: &str) -> Result<Vec<u8>, IssueError> {
     Ok(KeyPair::from_pem(private_key)?.public_key_raw().to_vec())
+}
+
+/// Returns the certificate (DER) in `bundle` (PEM) that belongs to a private key (PEM), if any.
+pub fn certificate_of_key(private_key: &str, bundle: &str) -> Option<Vec<u8>> {
+    let key = public_key(private_key).ok()?;
+    find_certificate(bundle, |of| of.public_key().subject_public_key.data[..] == key[..])
+}
+
+/// Returns the certificate (DER) in `bundle` (PEM) that a certificate (PEM) names as its issuer, if
+/// any. The signature is not checked.
+pub fn issuer_of(certificate: &str, bundle: &str) -> Option<Vec<u8>> {
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+    let (_, parsed) = parse_x509_certificate(&der).ok()?;
+    let issuer = parsed.issuer().as_raw().to_vec();
+    find_certificate(bundle, |of| of.subject().as_raw() == issuer.as_slice())
+}
+
+fn find_certificate(
+    bundle: &str,
+    is_wanted: impl Fn(&X509Certificate<'_>) -> bool,
+) -> Option<Vec<u8>> {
+    CertificateDer::pem_slice_iter(bundle.as_bytes())
+        .map_while(Result::ok)
+        .map(|der| der.to_vec())
+        .find(|der| parse_x509_certificate(der).is_ok_and(|(_, parsed)| is_wanted(&parsed)))
 }
 
 /// Returns the parameters of the authority's certificate, without the validity period.
