@@ -1,7 +1,7 @@
 //! Checks each request against its key's limits, and records its usage.
 
 use crate::{
-    limits::{Exceeded, KeyLimits, Limiter, Quantity},
+    limits::{Exceeded, KeyLimits, Limiter, Quantity, Reservation},
     metrics::GatewayMetrics,
     settings::{GatewaySettings, KeyEntry},
     usage::{DayUsage, UsageLine, UsageLog, now_ms},
@@ -61,7 +61,7 @@ impl Accounting {
     fn record(
         &self,
         (key, model): (String, String),
-        (reservation, price, is_batch): (Quantity, u128, bool),
+        (reservation, price, is_batch): (Reservation, u128, bool),
         used: &TokenUse,
     ) {
         let TokenUse { prompt_tokens, answer_tokens, has_failed, .. } = *used;

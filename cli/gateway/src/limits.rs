@@ -1,14 +1,15 @@
 //! The limits of an API key. This module does no I/O and reads no clock.
 //!
 //! A limit per minute is a token bucket that refills continuously. An answer is charged when it ends, and
-//! may leave the bucket in debt. A limit per day also counts the longest answers that the running requests
-//! could still give, so that concurrent requests exceed it by at most one answer.
+//! may leave the bucket in debt. Every limit on tokens or money also counts the longest answers that the
+//! running requests could still give, so that concurrent requests exceed it by at most one answer.
 
 use matrixai_server::TokenDemand;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
 const MINUTE_MS: u128 = 60_000;
+const TOKENS_PER_MINUTE: &str = "tokens-per-minute";
 /// Prices are for this many tokens, so a cost in tokens times price is in millionths of a minor unit.
 pub(crate) const PRICED_TOKENS: u128 = 1_000_000;
 
@@ -27,6 +28,15 @@ pub struct KeyLimits {
 pub(crate) struct Quantity {
     pub(crate) tokens: u128,
     pub(crate) cost_e6: u128,
+}
+
+/// The part of a key's limits that running requests may still use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Reservation {
+    /// The prompts and the longest possible answers, which count against the daily limits.
+    daily: Quantity,
+    /// The tokens of the longest possible answers, which count against the limit per minute.
+    rated_tokens: u128,
 }
 
 /// The reason why a request is refused. Each variant has the name of the limit's option.
@@ -48,7 +58,7 @@ pub(crate) struct Limiter {
     /// The recent requests and tokens, times the ms of a minute, so that a ms drains a whole number.
     levels: [u128; 2],
     drained_ms: u64,
-    reserved: Quantity,
+    reserved: Reservation,
 }
 
 impl Quantity {
@@ -65,7 +75,7 @@ impl Limiter {
         (limits, used): (&KeyLimits, Quantity),
         (demand, price): (&TokenDemand<'_>, u128),
         now_ms: u64,
-    ) -> Result<Quantity, Exceeded> {
+    ) -> Result<Reservation, Exceeded> {
         let most = demand.prompt_tokens + demand.answer_tokens_max;
         let needed = Quantity::of(most - demand.longest_answer.saturating_sub(1), price);
         let budget_e6 = limits.daily_budget.map(|budget| budget.saturating_mul(PRICED_TOKENS));
@@ -74,10 +84,10 @@ impl Limiter {
                 "tokens-per-day",
                 limits.tokens_per_day.map(u128::from),
                 used.tokens,
-                self.reserved.tokens,
+                self.reserved.daily.tokens,
                 needed.tokens,
             ),
-            ("daily-budget", budget_e6, used.cost_e6, self.reserved.cost_e6, needed.cost_e6),
+            ("daily-budget", budget_e6, used.cost_e6, self.reserved.daily.cost_e6, needed.cost_e6),
         ] {
             match limit.filter(|_| needed > 0) {
                 Some(limit) if needed > limit => return Err(Exceeded::Always(name)),
@@ -91,50 +101,62 @@ impl Limiter {
             }
         }
         // A batch would use up the rates that the key's interactive requests need.
-        if !demand.is_batch {
-            let rates = self.drain(limits, now_ms);
-            // Many choices could otherwise leave the key in debt for hours.
-            if rates[1].is_some_and(|rate| {
-                u128::from(demand.answer_tokens_max - demand.longest_answer) > rate
-            }) {
-                return Err(Exceeded::Always("tokens-per-minute"));
-            }
-            let wanted = [
-                ("requests-per-minute", 1),
-                ("tokens-per-minute", u128::from(demand.prompt_tokens)),
-            ];
-            let waits = wanted.iter().zip(rates).zip(self.levels).filter_map(
-                |(((name, amount), rate), level)| {
-                    // A prompt that is larger than the bucket waits until that is full.
-                    let excess = level.saturating_sub(rate?.saturating_sub(*amount) * MINUTE_MS);
-                    (excess > 0).then_some((excess.div_ceil(rate?) as u64, *name))
-                },
-            );
-            if let Some((wait_ms, name)) = waits.max() {
-                return Err(Exceeded::Rate(name, wait_ms));
-            }
-            self.levels
-                .iter_mut()
-                .zip(wanted)
-                .for_each(|(level, (_, amount))| *level += amount * MINUTE_MS);
-        }
-        let reservation = Quantity::of(most, price);
-        self.reserved.tokens += reservation.tokens;
-        self.reserved.cost_e6 += reservation.cost_e6;
-        Ok(reservation)
+        let rated_tokens = if demand.is_batch {
+            0
+        } else {
+            self.admit_by_rates(limits, demand, now_ms)?;
+            u128::from(demand.answer_tokens_max)
+        };
+        let daily = Quantity::of(most, price);
+        self.reserved.daily.tokens += daily.tokens;
+        self.reserved.daily.cost_e6 += daily.cost_e6;
+        self.reserved.rated_tokens += rated_tokens;
+        Ok(Reservation { daily, rated_tokens })
     }
 
     /// Returns a reservation, and charges the tokens of an interactive request's answers to the rate.
     pub(crate) fn finish(
         &mut self,
-        (limits, reservation): (&KeyLimits, Quantity),
+        (limits, reservation): (&KeyLimits, Reservation),
         answer_tokens: u64,
         now_ms: u64,
     ) {
-        self.reserved.tokens -= reservation.tokens;
-        self.reserved.cost_e6 -= reservation.cost_e6;
+        self.reserved.daily.tokens -= reservation.daily.tokens;
+        self.reserved.daily.cost_e6 -= reservation.daily.cost_e6;
+        self.reserved.rated_tokens -= reservation.rated_tokens;
         self.drain(limits, now_ms);
         self.levels[1] += u128::from(answer_tokens) * MINUTE_MS;
+    }
+
+    /// Checks a request against the limits per minute, and charges it and its prompt to them.
+    fn admit_by_rates(
+        &mut self,
+        limits: &KeyLimits,
+        demand: &TokenDemand<'_>,
+        now_ms: u64,
+    ) -> Result<(), Exceeded> {
+        let [request_rate, token_rate] = self.drain(limits, now_ms);
+        let prompt_tokens = u128::from(demand.prompt_tokens);
+        // Only the longest answer may exceed the limit.
+        let other_answers = u128::from(demand.answer_tokens_max - demand.longest_answer);
+        if token_rate.is_some_and(|rate| other_answers > rate) {
+            return Err(Exceeded::Always(TOKENS_PER_MINUTE));
+        }
+        let needed_tokens = prompt_tokens + other_answers;
+        let waits = [
+            (wait_ms(request_rate, self.levels[0], 1), "requests-per-minute"),
+            (wait_ms(token_rate, self.levels[1], needed_tokens), TOKENS_PER_MINUTE),
+        ];
+        if let Some((wait, name)) = waits.into_iter().max().filter(|(wait, _)| *wait > 0) {
+            return Err(Exceeded::Rate(name, wait));
+        }
+        let reserved_level = self.levels[1] + self.reserved.rated_tokens * MINUTE_MS;
+        if wait_ms(token_rate, reserved_level, needed_tokens) > 0 {
+            return Err(Exceeded::Reserved(TOKENS_PER_MINUTE));
+        }
+        self.levels[0] += MINUTE_MS;
+        self.levels[1] += prompt_tokens * MINUTE_MS;
+        Ok(())
     }
 
     /// Lets the time pass, and returns the rates per minute.
@@ -148,6 +170,15 @@ impl Limiter {
         }
         rates
     }
+}
+
+/// Returns the time after which a bucket at this level has room for an amount. An amount that is larger
+/// than the bucket waits for a whole minute's allowance.
+fn wait_ms(rate: Option<u128>, level: u128, amount: u128) -> u64 {
+    rate.map_or(0, |rate| {
+        let excess = level.saturating_sub(rate.saturating_sub(amount) * MINUTE_MS);
+        u64::try_from(excess.div_ceil(rate)).unwrap_or(u64::MAX)
+    })
 }
 
 #[cfg(test)]
@@ -174,7 +205,8 @@ mod tests {
         };
         let (mut limiter, small) = (Limiter::default(), demand(10, 1, 5_000));
         let mut admit = |demand, now_ms| {
-            limiter.admit((&limits, Quantity::default()), (&demand, 0), now_ms).err()
+            let admitted = limiter.admit((&limits, Quantity::default()), (&demand, 0), now_ms);
+            admitted.map(|reservation| limiter.finish((&limits, reservation), 0, now_ms)).err()
         };
         assert_eq!(
             [0; 4].map(|now_ms| admit(small, now_ms)),
@@ -186,6 +218,35 @@ mod tests {
         // The prompt exceeds the whole bucket, and its debt takes two minutes to repay.
         assert_eq!(admit(demand(1_200, 1, 1), 100_000), None);
         assert_eq!(admit(small, 100_000), Some(Exceeded::Rate("tokens-per-minute", 61_000)));
+    }
+
+    #[test]
+    fn concurrent_requests_exceed_the_tokens_per_minute_by_at_most_one_answer() {
+        let limits = KeyLimits { tokens_per_minute: Some(100), ..KeyLimits::default() };
+        let admit = |limiter: &mut Limiter, request: TokenDemand<'_>| {
+            limiter.admit((&limits, Quantity::default()), (&request, 0), 0)
+        };
+        let reserved = Err(Exceeded::Reserved("tokens-per-minute"));
+        // The last request that is admitted has room for everything except its longest answer.
+        for (request, expected) in [
+            (demand(21, 1, 8_000), 1),
+            (demand(10, 1, 20), 4),
+            (demand(10, 2, 20), 2),
+            (demand(10, 3, 25), 1),
+        ] {
+            let mut limiter = Limiter::default();
+            let admitted = [(); 8].map(|()| admit(&mut limiter, request));
+            assert_eq!(admitted.iter().flatten().count(), expected, "{request:?}");
+            assert_eq!(admitted[expected], reserved, "{request:?}");
+        }
+
+        let (mut limiter, long) = (Limiter::default(), demand(10, 1, 8_000));
+        admit(&mut limiter, TokenDemand { is_batch: true, ..long }).unwrap();
+        let running = admit(&mut limiter, long).unwrap();
+        assert_eq!(admit(&mut limiter, long), reserved);
+        // An answer that ends early returns the rest of its reservation.
+        limiter.finish((&limits, running), 30, 0);
+        assert!(admit(&mut limiter, long).is_ok());
     }
 
     #[test]
