@@ -28,6 +28,9 @@ const CROWDED_FOR: Duration = Duration::from_secs(2);
 /// sequences fail instead.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(crate) const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
+/// The time after which a failure is forgotten if no machine is wanted, because nothing then finds out
+/// whether its cause persists.
+const FAILURE_EXPIRES_AFTER: Duration = Duration::from_secs(60);
 /// The time without any output after which the awaited machine is replaced.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
 /// A machine has that time to load its layers, and the time of downloading the model at this rate, up
@@ -130,8 +133,10 @@ pub(crate) struct Routing {
     /// The time until which a replica is added only if sequences are waiting and there is none.
     paused_until: Duration,
     losses: u32,
-    /// The reason why the waiting sequences have last been failed, until a replica is ready.
+    /// The reason why the waiting sequences have last been failed, until a replica is ready or the reason
+    /// has expired.
     pub(crate) failure: Option<Error>,
+    failed_at: Duration,
 }
 
 impl Routing {
@@ -157,6 +162,7 @@ impl Routing {
             paused_until: Duration::ZERO,
             losses: 0,
             failure: None,
+            failed_at: Duration::ZERO,
         };
         (0..replicas.max(settings.replicas_min).min(settings.replicas_max))
             .for_each(|_| routing.add_replica());
@@ -325,7 +331,7 @@ impl Routing {
                 // The recipient may have left.
                 sequence.events.send(RemoteEvent::Unavailable(error.message().to_owned())).ok();
             }
-            self.failure = Some(error);
+            (self.failure, self.failed_at) = (Some(error), self.now);
         }
     }
 
@@ -356,6 +362,11 @@ impl Routing {
         }
         stalled.into_iter().for_each(|slot| self.on_lost(slot, "it makes no progress"));
         self.scale(idle);
+        let wants_machine = self.settings.replicas_min > 0 || !self.replicas.is_empty();
+        if !wants_machine && now > self.failed_at + FAILURE_EXPIRES_AFTER {
+            // A listing that was withdrawn does not return.
+            self.failure.take_if(|error| error.name() != "listing_withdrawn");
+        }
         for (number, replica) in &mut self.replicas {
             for (stage, slot) in replica.slots.iter_mut().enumerate() {
                 if matches!(slot, Slot::Vacant(at) if *at <= now) {

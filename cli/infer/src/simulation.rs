@@ -360,6 +360,24 @@ fn a_spent_budget_fails_requests_at_once_and_a_renewed_one_restores_the_minimum(
 }
 
 #[test]
+fn a_failure_expires_unless_the_router_keeps_meeting_it() {
+    for (name, replicas_min, expires) in [
+        ("no_machines", 0, true),
+        ("insufficient_funds", 0, true),
+        ("no_machines", 1, false),
+        ("listing_withdrawn", 0, false),
+    ] {
+        let mut world = World::new(RouterSettings { replicas_min, ..SETTINGS });
+        world.shortage = Some(Error::refused("no machine was rented").named(name));
+        world.submit(1, 5);
+        world.run(400);
+        assert!(world.routing.failure.is_some(), "{name}");
+        world.run(600);
+        assert_eq!(world.routing.failure.is_none(), expires, "{name} with {replicas_min}");
+    }
+}
+
+#[test]
 fn a_light_tenant_does_not_wait_for_a_flood() {
     let mut world = World::new(RouterSettings { replicas_max: 1, ..SETTINGS });
     (0..100).for_each(|_| assert!(world.submit(1, 200) < 100));
