@@ -39,6 +39,7 @@ lay_out() {
             > "$to$prefix/lib/systemd/system/matrixai-$name.service"
         sed "s|/etc/matrixai/|$settings/|" "$home/package/$file" > "$to$settings/$file"
     done
+    install -D -m 644 "$home/package/matrixai-gateway-gpu.conf" "$to$prefix/share/matrixai/matrixai-gateway-gpu.conf"
     install -D -m 644 "$home/package/debian/copyright" "$to$prefix/share/doc/matrixai/copyright"
 }
 
