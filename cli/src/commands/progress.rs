@@ -172,6 +172,7 @@ pub(super) fn displayed_state(job: &v1::Job) -> &str {
     match &job.array {
         Some(array) if JobState::of(job).is_open() && array.held => "held",
         Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
+        _ if ModelJob::is_released(job) => "ended",
         _ => Workspace::of(job).map_or(job.state.as_str(), Workspace::state),
     }
 }

@@ -30,6 +30,13 @@ impl<'a> ModelJob<'a> {
         if job.closed_ms == 0 { "serving" } else { "served" }
     }
 
+    /// Returns whether a job has served a model until its buyer released the machine. The ledger records
+    /// that as a cancellation, although it is the normal end of such a job, so it is shown as "ended".
+    pub fn is_released(job: &v1::Job) -> bool {
+        let program = job.array.as_ref().and_then(|array| array.program.as_ref());
+        job.state == "cancelled" && program.is_some_and(|of| of.kind == Work::Serving.kind())
+    }
+
     /// Summarises the checks, as in `8 sampled, 6 equal, 2 unchecked`.
     pub fn checks_text(self) -> String {
         let v1::VerificationSummary { checks, equal, open, unchecked, .. } = *self.checks;
@@ -64,5 +71,24 @@ impl<'a> ModelJob<'a> {
             "disputed": ids(&self.checks.disputed),
             "cpu_s": self.checks.cpu_us as f64 / 1e6,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_cancelled_serving_job_counts_as_released() {
+        for (work, state, expected) in [
+            (Work::Serving, "cancelled", true),
+            (Work::Serving, "failed", false),
+            (Work::Inference, "cancelled", false),
+        ] {
+            let program = Some(v1::Program { kind: work.kind().to_owned(), ..Default::default() });
+            let array = Some(v1::Array { program, ..Default::default() });
+            let job = v1::Job { state: state.to_owned(), array, ..Default::default() };
+            assert_eq!(ModelJob::is_released(&job), expected, "{state}");
+        }
     }
 }

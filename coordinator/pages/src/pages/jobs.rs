@@ -147,6 +147,9 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
 
 /// Returns the state that a job's badge shows.
 pub(super) fn displayed_state(job: &v1::Job) -> &str {
+    if ModelJob::is_released(job) {
+        return "ended";
+    }
     Workspace::of(job).map_or(job.state.as_str(), Workspace::state)
 }
 
