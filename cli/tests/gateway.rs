@@ -14,7 +14,11 @@ use crate::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
-use std::{fs, path::PathBuf, process::Command};
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
 use tempfile::TempDir;
 
 const CHAT: &str = "chat/completions";
@@ -282,6 +286,94 @@ fn https_works_and_a_broken_model_spares_the_others() {
     });
     fs::rename(site.home.join("kept"), site.home.join("lost.gguf")).unwrap();
     until("the model is loaded", || status("lost") == "200");
+}
+
+/// Returns the `system_fingerprint` of an answer, which tells the versions of a model apart.
+fn fingerprint(server: &Server, key: &str, model: &str) -> String {
+    let request = json!({ "model": model, "prompt": "a", "max_tokens": 1 });
+    let (status, response) = server.request("completions", Some(key), &request);
+    assert_eq!(status, 200, "{response}");
+    response["system_fingerprint"].as_str().unwrap().to_owned()
+}
+
+/// Updates the model `m`, and checks that every request is answered meanwhile.
+fn update_under_load(site: &Site, server: &Server, key: &str, line: &str) {
+    let previous = fingerprint(server, key, "m");
+    let mut update = site.command(line).stdout(Stdio::null()).spawn().unwrap();
+    until("the new version answers", || fingerprint(server, key, "m") != previous);
+    assert!(update.wait().unwrap().success());
+}
+
+#[test]
+fn a_model_keeps_its_version_until_it_is_updated() {
+    let site = Site::local();
+    let (key, pinned) = (site.key("add team"), site.model()["sha256"].take());
+    let retrain = |seed| {
+        fs::write(site.home.join("new"), random_model(seed)).unwrap();
+        fs::rename(site.home.join("new"), site.home.join("model.gguf")).unwrap();
+    };
+    // The previous release has stored no version, so the first start pins one.
+    let path = site.home.join("site/gateway.json");
+    let mut settings: Value = fs::read_to_string(&path).unwrap().parse().unwrap();
+    let entry = settings["models"][0].as_object_mut().unwrap();
+    entry.retain(|field, _| field != "version" && field != "updated_ms");
+    fs::write(&path, settings.to_string()).unwrap();
+    assert!(pinned.is_string() && site.model()["sha256"].is_null());
+    let server = site.start();
+    until("the version is pinned", || site.model()["sha256"] == pinned);
+    let first = fingerprint(&server, &key, "m");
+
+    retrain(2);
+    until("the change is reported", || site.model()["files_changed"] == true);
+    assert_eq!(fingerprint(&server, &key, "m"), first);
+    assert!(server.stop("-TERM").contains("The files of the model m have changed"));
+    let server = site.start();
+    until("the files are refused", || site.model()["state"] == "failed");
+    assert_eq!(refusal(&server, &key), (503, json!("model_unavailable")));
+
+    let updated = site.run("update m").unwrap();
+    assert!(
+        updated["sha256"] != pinned && updated["served_sha256"] == updated["sha256"],
+        "{updated}"
+    );
+    assert_ne!(fingerprint(&server, &key, "m"), first);
+    assert!(site.run("update m --model missing.gguf").is_err());
+    fs::write(site.home.join("first.gguf"), random_model(1)).unwrap();
+    update_under_load(&site, &server, &key, "update m --model first.gguf");
+    assert_eq!(fingerprint(&server, &key, "m"), first);
+    assert_eq!(site.model()["sha256"], pinned);
+}
+
+#[test]
+fn an_alias_has_the_price_and_the_permissions_of_its_model() {
+    let site = Site::local();
+    fs::write(site.home.join("other.gguf"), random_model(2)).unwrap();
+    site.run("add --here --model other.gguf --threads 1 --alias gpt-4o").unwrap();
+    assert!(site.run("set m --alias other").unwrap_err().contains("already has a model"));
+    let (key, server) = (site.key("add team --model m"), site.start());
+    let status = || server.request("models/gpt-4o", Some(&key), &Value::Null).0;
+    assert_eq!(status(), 404);
+
+    site.run("set m --alias gpt-4o").unwrap();
+    assert_eq!(status(), 200);
+    assert_eq!(fingerprint(&server, &key, "gpt-4o"), fingerprint(&server, &key, "m"));
+    let usage = site.run("usage team").unwrap();
+    assert_eq!((&usage[0]["model"], &usage[0]["requests"]), (&json!("m"), &json!(2)), "{usage}");
+    site.run("set m --remove-alias gpt-4o").unwrap();
+    assert_eq!(status(), 404);
+}
+
+#[test]
+fn a_rented_model_is_updated_without_refusing_a_request() {
+    let cluster = market(&["0.2"; 2], 2);
+    let site = Site::on(&cluster);
+    site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
+    let (key, server) = (site.key("add team"), site.start());
+    until("the model is loaded", || site.model()["state"] == "idle");
+    fs::write(site.home.join("second.gguf"), random_model(2)).unwrap();
+    update_under_load(&site, &server, &key, "update m --model second.gguf");
+    server.stop("-TERM");
+    cluster.assert_conserved();
 }
 
 #[test]

@@ -2,8 +2,10 @@
 //! upload of the files that machines cannot get from a hub.
 
 mod job_file;
+mod origin;
 
 pub use job_file::{InferenceFile, InferenceOptions, InferenceOrder};
+pub use origin::ModelOrigin;
 
 use crate::{
     Client, Error, Result, Signer,

@@ -24,6 +24,8 @@ struct Books {
     limiters: BTreeMap<String, Limiter>,
     /// The price of a million tokens by the name of a model or an adapter, in minor units.
     prices: BTreeMap<String, u128>,
+    /// The name of the model for which each alias stands.
+    aliases: BTreeMap<String, String>,
     usage: UsageLog,
 }
 
@@ -32,8 +34,8 @@ pub(crate) struct KeyMeter(pub(crate) Arc<Accounting>, pub(crate) String);
 
 impl Accounting {
     pub(crate) fn new(usage: UsageLog, metrics: Arc<GatewayMetrics>) -> Self {
-        let (keys, limiters, prices) = Default::default();
-        Self { books: Mutex::new(Books { keys, limiters, prices, usage }), metrics }
+        let (keys, limiters, prices, aliases) = Default::default();
+        Self { books: Mutex::new(Books { keys, limiters, prices, aliases, usage }), metrics }
     }
 
     pub(crate) fn apply(&self, settings: &GatewaySettings) {
@@ -44,6 +46,7 @@ impl Accounting {
             .iter()
             .flat_map(|model| model.options.names().into_iter().map(|name| (name, model.price)));
         books.prices = priced.collect();
+        books.aliases = settings.aliases();
     }
 
     pub(crate) fn today(&self) -> DayUsage {
@@ -96,7 +99,9 @@ impl Accounting {
 
 impl UsageMeter for KeyMeter {
     fn permits(&self, model: &str) -> bool {
-        self.0.lock().keys.get(&self.1).is_some_and(|key| key.permits(model))
+        let books = self.0.lock();
+        let Some(key) = books.keys.get(&self.1) else { return false };
+        key.permits(model) || books.aliases.get(model).is_some_and(|name| key.permits(name))
     }
 
     fn admit(&self, demand: &TokenDemand<'_>) -> Result<RecordUsage, ApiError> {
@@ -106,9 +111,10 @@ impl UsageMeter for KeyMeter {
         let key = key.ok_or_else(|| {
             ApiError::new(401, "invalid_api_key", "The API key has been revoked.")
         })?;
+        let model = books.aliases.get(demand.model).map_or(demand.model, String::as_str).to_owned();
         let (used, price) = (
             books.usage.today(now_ms).of_key(name).quantity(),
-            books.prices.get(demand.model).copied().unwrap_or(0),
+            books.prices.get(&model).copied().unwrap_or(0),
         );
         let admitted = books.limiters.entry(name.clone()).or_default().admit(
             (&key.limits, used),
@@ -123,7 +129,7 @@ impl UsageMeter for KeyMeter {
             error
         })?;
         let (accounting, names, is_batch) =
-            (Arc::clone(accounting), (name.clone(), demand.model.to_owned()), demand.is_batch);
+            (Arc::clone(accounting), (name.clone(), model), demand.is_batch);
         Ok(Box::new(move |used| accounting.record(names, (reservation, price, is_batch), &used)))
     }
 }

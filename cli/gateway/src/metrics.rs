@@ -120,6 +120,11 @@ impl GatewayMetrics {
             "Whether the model answers, or would rent a machine for a request.",
             &["model"],
         );
+        let changed = gauge(
+            "model_files_changed",
+            "Whether the files of a loaded model no longer have its pinned hash.",
+            &["model"],
+        );
         let replicas = gauge(
             "replicas",
             "The replicas that are ready, and those that are starting.",
@@ -149,6 +154,7 @@ impl GatewayMetrics {
             let is_available =
                 matches!(status.state, ModelState::Ready | ModelState::Idle | ModelState::Starting);
             available.with_label_values(&[name]).set(u8::from(is_available).into());
+            changed.with_label_values(&[name]).set(u8::from(status.has_changed_files).into());
             for (state, count) in
                 [("ready", status.replicas.ready), ("starting", status.replicas.starting)]
             {

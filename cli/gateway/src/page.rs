@@ -7,10 +7,15 @@ use crate::{
     usage::DayUsage,
 };
 
+/// A table that would not fit the screen becomes a list, in which each cell is labelled with its column.
 const STYLE: &str = ":root{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:72rem;margin:2rem auto;padding:0 1rem}\
     section{overflow-x:auto}table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums}\
     th,td{text-align:left;padding:.4rem .8rem .4rem 0;border-bottom:1px solid #8886}th::first-letter{text-transform:uppercase}\
-    [role=alert]{border-left:4px solid #c33;padding-left:.8rem}";
+    [role=alert]{border-left:4px solid #c33;padding-left:.8rem}p{overflow-wrap:anywhere}\
+    @media(max-width:60rem){thead,td:empty{display:none}table,tbody,tr{display:block}\
+    tr{padding:.5rem 0;border-bottom:1px solid #8886}td:first-child{font-weight:600}\
+    td{display:grid;grid-template-columns:8rem 1fr;padding:.1rem 0;border:0;overflow-wrap:anywhere}\
+    td::before{content:attr(data-label);font-weight:400;opacity:.75}}";
 
 /// Returns the page for a key. Only an administrator's key sees other keys, the spending and the failures.
 pub(crate) fn render(
@@ -20,16 +25,10 @@ pub(crate) fn render(
     days: &[DayUsage],
 ) -> String {
     let own = Some(viewer.name.as_str()).filter(|_| !viewer.is_admin);
-    let is_visible = |model: &&ModelEntry| {
-        viewer.is_admin || model.options.names().iter().any(|name| viewer.permits(name))
-    };
+    let is_visible = |model: &&ModelEntry| viewer.is_admin || viewer.may_use(model);
     let models = models_table(settings.models.iter().filter(is_visible), status);
     let keys = settings.keys.iter().filter(|key| own.is_none_or(|own| key.name == own));
-    let reasons = status
-        .models
-        .iter()
-        .filter_map(|(name, of)| Some(format!("{name}: {}", of.reason.as_ref()?)));
-    let alerts = reasons.chain(status.storage_failure.clone()).filter(|_| viewer.is_admin);
+    let alerts = status.problems().into_iter().filter(|_| viewer.is_admin);
     let sections = [
         alerts.map(|text| format!("<p role=\"alert\">{}</p>", escaped(&text))).collect(),
         section("Models", &models, if viewer.is_admin { usize::MAX } else { PUBLIC_MODEL_COLUMNS }),
@@ -52,25 +51,20 @@ pub(crate) fn render(
 
 /// Returns a heading and the first `columns` columns of a table.
 fn section(title: &str, table: &ReportTable, columns: usize) -> String {
-    let row = |tag: &str, cells: Vec<&str>| {
-        let cells: String = cells
+    let labels = &table.header[..columns.min(table.header.len())];
+    let header: String = labels.iter().map(|label| format!("<th>{label}</th>")).collect();
+    let mut rows = String::new();
+    for cells in &table.rows {
+        let cells: String = labels
             .iter()
-            .take(columns)
-            .map(|cell| format!("<{tag}>{}</{tag}>", escaped(cell)))
+            .zip(cells)
+            .map(|(label, cell)| format!("<td data-label=\"{label}\">{}</td>", escaped(cell)))
             .collect();
-        format!("<tr>{cells}</tr>")
-    };
-    let rows: String = table
-        .rows
-        .iter()
-        .map(|cells| row("td", cells.iter().map(String::as_str).collect()))
-        .collect();
+        rows.extend(["<tr>", cells.as_str(), "</tr>"]);
+    }
     let content = match rows.is_empty() {
         true => "<p>There is nothing to show yet.</p>".to_owned(),
-        false => format!(
-            "<table><thead>{}</thead><tbody>{rows}</tbody></table>",
-            row("th", table.header.into())
-        ),
+        false => format!("<table><thead><tr>{header}</tr></thead><tbody>{rows}</tbody></table>"),
     };
     format!("<section aria-label=\"{title}\" tabindex=\"0\"><h2>{title}</h2>{content}</section>")
 }
@@ -78,4 +72,19 @@ fn section(title: &str, table: &ReportTable, columns: usize) -> String {
 /// Escapes text that stands between tags.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_visible_cell_carries_its_label_for_narrow_screens() {
+        let rows = vec![["<m>", "0.50", "hidden"].map(str::to_owned).to_vec()];
+        let table =
+            ReportTable { header: &["model", "MAI today", "checks"], rows, values: Vec::new() };
+        let html = section("Models", &table, 2);
+        let row = "<tr><td data-label=\"model\">&lt;m&gt;</td><td data-label=\"MAI today\">0.50</td></tr>";
+        assert!(html.contains(row) && !html.contains("checks"), "{html}");
+    }
 }

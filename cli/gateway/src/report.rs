@@ -3,7 +3,7 @@
 use crate::{
     limits::PRICED_TOKENS,
     settings::{KeyEntry, ModelEntry},
-    status::{GatewayStatus, ModelState, ModelStatus},
+    status::{GatewayStatus, ModelStatus},
     usage::{DayUsage, UsageLine},
 };
 use matrixai_protocol::money::{exact, rounded};
@@ -36,11 +36,27 @@ pub fn models_table<'a>(
 ) -> ReportTable {
     let row = |model: &ModelEntry| {
         let (name, rental) = (&model.options.name, model.rental.as_ref());
-        let state =
-            if gateway.base_url.is_some() { ModelState::Loading } else { ModelState::Stopped };
-        let status = gateway.models.get(name).filter(|of| of.added_ms == model.added_ms).cloned();
-        let ModelStatus { state, reason, replicas, fleet, .. } =
-            status.unwrap_or(ModelStatus { state, ..ModelStatus::default() });
+        let (status, version) = (gateway.of_model(model), model.version.as_ref());
+        let remark = if status.is_updating {
+            " (updating)"
+        } else if status.update_failure.is_some() {
+            " (not loaded)"
+        } else if status.has_changed_files {
+            " (files changed)"
+        } else {
+            ""
+        };
+        let ModelStatus {
+            state,
+            reason,
+            replicas,
+            fleet,
+            served_sha256,
+            has_changed_files,
+            is_updating,
+            update_failure,
+            ..
+        } = status;
         let (fleet, budget) = (
             fleet.unwrap_or_default(),
             rental.filter(|of| !of.uses_own_machines).map(|of| of.plan.budget),
@@ -58,10 +74,11 @@ pub fn models_table<'a>(
             .map(|(count, result)| format!("{count} {result}"))
             .collect();
         let cells = vec![
-            model.options.names().join(", "),
+            model.names().join(", "),
             state.as_str().replace('_', " "),
             rounded(model.price),
             place.to_owned(),
+            version.map_or_else(String::new, |of| format!("{}{remark}", of.short())),
             rental.map_or_else(String::new, |of| {
                 format!("{} ({} to {})", replicas.ready, of.replicas_min, of.replicas_max)
             }),
@@ -77,7 +94,10 @@ pub fn models_table<'a>(
             "min_replicas": rental.map(|of| of.replicas_min), "max_replicas": rental.map(|of| of.replicas_max),
             "daily_budget": budget.map(exact), "committed_today": exact(fleet.committed_today),
             "committed_ever": exact(fleet.committed_ever), "machines": fleet.machines,
-            "price_per_hour": exact(fleet.price_per_hour), "checks": fleet.checks,
+            "price_per_hour": exact(fleet.price_per_hour), "checks": fleet.checks, "aliases": model.aliases,
+            "sha256": version.map(|of| &of.sha256), "revision": version.and_then(|of| of.revision.as_ref()),
+            "served_sha256": served_sha256, "files_changed": has_changed_files, "updating": is_updating,
+            "update_failure": update_failure,
         });
         (cells, value)
     };
@@ -87,6 +107,7 @@ pub fn models_table<'a>(
             "state",
             "MAI/M tokens",
             "place",
+            "version",
             "replicas",
             "MAI today",
             "MAI in all",

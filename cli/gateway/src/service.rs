@@ -134,6 +134,7 @@ impl GatewayService {
 
     fn apply(&self, current: &mut Current, settings: GatewaySettings) {
         self.accounting.apply(&settings);
+        self.registry.set_aliases(settings.aliases());
         current.by_digest.clear();
         for key in &settings.keys {
             let tenant =

@@ -1,5 +1,6 @@
 //! The state of a running gateway, which it also writes to its directory for `gateway list`.
 
+use crate::settings::ModelEntry;
 use matrixai_infer::{FleetStatus, ReplicaCounts};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,15 +16,26 @@ pub struct GatewayStatus {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ModelStatus {
     /// The `added_ms` of the entry that this is the state of.
     pub added_ms: u64,
+    /// The `updated_ms` of that entry.
+    pub updated_ms: u64,
     pub state: ModelState,
     /// The latest failure of a model that cannot answer.
     pub reason: Option<String>,
     pub replicas: ReplicaCounts,
     /// The rentals, the spending and the checks of a model on other machines.
     pub fleet: Option<FleetStatus>,
+    /// The hash of the version that is loaded, in hexadecimal.
+    pub served_sha256: Option<String>,
+    /// Whether the files no longer have that hash.
+    pub has_changed_files: bool,
+    /// Whether the previous version answers while the pinned one is being loaded.
+    pub is_updating: bool,
+    /// The reason why the pinned version cannot replace the previous one.
+    pub update_failure: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +56,31 @@ pub enum ModelState {
     BudgetSpent,
 }
 
+impl GatewayStatus {
+    /// Returns the state of a model, which is `Loading` until a running gateway has noticed its entry.
+    #[must_use]
+    pub fn of_model(&self, model: &ModelEntry) -> ModelStatus {
+        let state = if self.base_url.is_some() { ModelState::Loading } else { ModelState::Stopped };
+        let known = self.models.get(&model.options.name).filter(|of| of.added_ms == model.added_ms);
+        known.cloned().unwrap_or_else(|| ModelStatus { state, ..ModelStatus::default() })
+    }
+
+    /// Describes everything that needs the operator's attention.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, model) in &self.models {
+            problems.extend(model.reason.iter().map(|reason| format!("{name}: {reason}")));
+            problems.extend(model.update_failure.iter().map(|reason| {
+                format!("{name}: the previous version answers, because the new one cannot be loaded: {reason}")
+            }));
+            problems.extend(model.has_changed_files.then(|| changed_files_notice(name)));
+        }
+        problems.extend(self.storage_failure.clone());
+        problems
+    }
+}
+
 impl ModelState {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -58,4 +95,11 @@ impl ModelState {
             Self::BudgetSpent => "budget_spent",
         }
     }
+}
+
+pub(crate) fn changed_files_notice(name: &str) -> String {
+    format!(
+        "The files of the model {name} have changed, and the gateway will refuse them at its next start. \
+         Restore them, or accept them with `matrixai gateway update {name}`."
+    )
 }

@@ -60,7 +60,7 @@ pub use input::{BatchInput, PromptOptions, read_input};
 pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
 pub use plan::{Placement, Plan, SHARE_E6, Workload};
-pub use router::{Router, RouterStatus};
+pub use router::{PendingRouter, Router, RouterStatus};
 pub use routing::{ReplicaCounts, RouterSettings};
 pub use run::{BatchRun, LatestJob, MarketTotals};
 pub use served::{ServedRouter, frontend_of};

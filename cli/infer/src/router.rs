@@ -13,7 +13,11 @@ use matrixai_client::{Error, Result, transfer};
 use matrixai_proto::v1;
 use matrixai_protocol::sha256;
 use matrixai_server::RemoteEvent;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, MissedTickBehavior, interval},
@@ -25,7 +29,8 @@ const TICK: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Default)]
 pub struct RouterStatus {
     pub replicas: ReplicaCounts,
-    /// The reason why the waiting sequences have last been failed, until a replica is ready.
+    /// The reason why the waiting sequences have last been failed, until a replica is ready or the reason
+    /// has expired.
     pub failure: Option<Error>,
 }
 
@@ -40,8 +45,51 @@ enum Command {
 pub struct Router {
     commands: mpsc::UnboundedSender<Command>,
     status: watch::Receiver<RouterStatus>,
-    fleet_status: watch::Receiver<FleetStatus>,
+    /// The status of the fleet, once the router has started.
+    fleet_status: Arc<OnceLock<watch::Receiver<FleetStatus>>>,
     has_daily_budget: bool,
+}
+
+/// A router that has not started yet, and whose requests are queued. They fail if it is dropped.
+#[derive(Debug)]
+pub struct PendingRouter {
+    inbox: mpsc::UnboundedReceiver<Command>,
+    status: watch::Sender<RouterStatus>,
+    fleet_status: Arc<OnceLock<watch::Receiver<FleetStatus>>>,
+}
+
+impl PendingRouter {
+    /// Starts the router, as described for [`Router::start`].
+    ///
+    /// # Errors
+    /// Fails if the bundle cannot be uploaded, or the store cannot be read.
+    pub async fn start(
+        self,
+        (buyer, terms, plan): (&Buyer, &MarketTerms, &FleetPlan),
+        pinned: &PinnedBundle,
+        settings: RouterSettings,
+        store: Option<FleetStore>,
+    ) -> Result<()> {
+        let Self { inbox, status, fleet_status } = self;
+        let seed = sha256(&[&transfer::random()?]);
+        let fleet =
+            Fleet::start((buyer, terms, plan), pinned, settings.batch, store.clone()).await?;
+        fleet_status.get_or_init(|| fleet.status.clone());
+        let replicas =
+            if store.is_some() { fleet.taken_over.div_ceil(plan.stages.len()) } else { 1 };
+        let model = (Arc::clone(&pinned.model), buyer.client.cluster_id());
+        let routing = Routing::new(model, plan.stages.clone(), (settings, replicas), &seed);
+        let task = RouterTask {
+            routing,
+            fleet,
+            links: BTreeMap::new(),
+            store,
+            notify: Arc::clone(&buyer.notify),
+            status,
+        };
+        tokio::spawn(task.run(inbox));
+        Ok(())
+    }
 }
 
 impl Router {
@@ -56,32 +104,25 @@ impl Router {
         settings: RouterSettings,
         store: Option<FleetStore>,
     ) -> Result<Self> {
+        let (router, pending) = Self::pending(store.is_some());
+        pending.start((buyer, terms, plan), pinned, settings, store).await?;
+        Ok(router)
+    }
+
+    /// Returns a router that accepts requests at once, and the value that starts it later. A router with
+    /// a daily budget must be started with a store.
+    #[must_use]
+    pub fn pending(has_daily_budget: bool) -> (Self, PendingRouter) {
         let (commands, inbox) = mpsc::unbounded_channel();
-        let (status, seed) =
-            (watch::Sender::new(RouterStatus::default()), sha256(&[&transfer::random()?]));
-        let fleet =
-            Fleet::start((buyer, terms, plan), pinned, settings.batch, store.clone()).await?;
-        let has_daily_budget = store.is_some();
-        let handle = Self {
+        let status = watch::Sender::new(RouterStatus::default());
+        let fleet_status = Arc::new(OnceLock::new());
+        let router = Self {
             commands,
             status: status.subscribe(),
-            fleet_status: fleet.status.clone(),
+            fleet_status: Arc::clone(&fleet_status),
             has_daily_budget,
         };
-        let replicas =
-            if store.is_some() { fleet.taken_over.div_ceil(plan.stages.len()) } else { 1 };
-        let model = (Arc::clone(&pinned.model), buyer.client.cluster_id());
-        let routing = Routing::new(model, plan.stages.clone(), (settings, replicas), &seed);
-        let task = RouterTask {
-            routing,
-            fleet,
-            links: BTreeMap::new(),
-            store,
-            notify: Arc::clone(&buyer.notify),
-            status,
-        };
-        tokio::spawn(task.run(inbox));
-        Ok(handle)
+        (router, PendingRouter { inbox, status, fleet_status })
     }
 
     /// Starts a sequence, whose receipts `keep` gets before its end is announced. Dropping the
@@ -113,14 +154,15 @@ impl Router {
 
     #[must_use]
     pub fn status(&self) -> (RouterStatus, FleetStatus) {
-        (self.status.borrow().clone(), self.fleet_status.borrow().clone())
+        let fleet = self.fleet_status.get().map(|status| status.borrow().clone());
+        (self.status.borrow().clone(), fleet.unwrap_or_default())
     }
 
     /// Returns whether no replica is left, and none can be paid before the next day.
     pub(crate) fn is_spent_for_today(&self) -> bool {
         self.has_daily_budget
             && self.status.borrow().replicas.ready == 0
-            && self.fleet_status.borrow().is_spent
+            && self.fleet_status.get().is_some_and(|status| status.borrow().is_spent)
     }
 
     /// Waits until a replica has loaded the model.

@@ -142,6 +142,8 @@ describe! {
         "gateway add": S::Gateway(args) if matches!(args.verb, Some(Gateway::Add(_))) => SPENDS,
         "gateway list": S::Gateway(args) if matches!(args.verb, Some(Gateway::List)) => OFFLINE,
         "gateway set": S::Gateway(args) if matches!(args.verb, Some(Gateway::Set(_))) => OFFLINE,
+        "gateway update": S::Gateway(args)
+            if matches!(args.verb, Some(Gateway::Update { .. })) => CONNECTS,
         "gateway remove": S::Gateway(args)
             if matches!(args.verb, Some(Gateway::Remove { .. })) => OFFLINE,
         "gateway usage": S::Gateway(args)

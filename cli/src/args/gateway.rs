@@ -2,11 +2,14 @@
 
 use super::{
     infer::MACHINES,
-    serve::{ServedModelArgs, origin},
+    serve::{AdapterArg, ServedModelArgs, origin, parse_adapter},
 };
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser, value_parser};
 use matrixai_client::{duration, money::parse_mai};
 use std::path::PathBuf;
+
+/// The length of the longest job name that the ledger accepts.
+const JOB_NAME_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
@@ -39,10 +42,30 @@ pub(crate) struct GatewayArgs {
 pub(crate) enum GatewayCommand {
     /// Add a model that runs on the gateway's host or on other machines.
     Add(Box<AddModelArgs>),
-    /// List the models with their state, replicas, spending and checks.
+    /// List the models with their state, version, replicas, spending and checks.
     List,
-    /// Change a model's price, budget or replicas, without interrupting it.
+    /// Change a model's price, aliases, budget or replicas, without interrupting it.
     Set(SetModelArgs),
+    /// Replace a model's files with a new version, without interrupting it.
+    ///
+    /// A gateway serves only the files that a model had when it was added or last updated. Without
+    /// options, this accepts the present contents of the same paths, or the newest commit of the same
+    /// branch on the Hugging Face Hub.
+    Update {
+        /// Name of the model.
+        name: String,
+        /// New version: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face model
+        /// name.
+        #[arg(long, value_name = "MODEL", value_parser = NonEmptyStringValueParser::new())]
+        model: Option<String>,
+        /// Branch, tag or commit of the Hugging Face model.
+        #[arg(long)]
+        revision: Option<String>,
+        /// Replace the LoRA adapter of this name, or add it. May be repeated. The model must run on the
+        /// gateway's host.
+        #[arg(long = "adapter", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter)]
+        adapters: Vec<AdapterArg>,
+    },
     /// Remove a model. Its running requests finish, and its machines are released.
     Remove {
         /// Name of the model.
@@ -65,6 +88,10 @@ pub(crate) enum GatewayCommand {
 pub(crate) struct AddModelArgs {
     #[command(flatten)]
     pub(crate) served: ServedModelArgs,
+    /// Further name by which requests select the model, for clients that ask for a fixed one. May be
+    /// repeated.
+    #[arg(long = "alias", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) aliases: Vec<String>,
     /// Amount that a million tokens count towards a key's --daily-budget, in MAI; by default their cost
     /// on busy rented machines, and otherwise 0.
     #[arg(long, value_name = "MAI", value_parser = amount)]
@@ -77,7 +104,7 @@ pub(crate) struct AddModelArgs {
 // clap does not derive the members of a group that flattens another one.
 #[group(id = "gateway_market", multiple = true, conflicts_with = "here", args = [
     "daily_budget", "own_machines", "min_replicas", "max_replicas", "idle_s", "stages", "query", "verifiers", "trust",
-    "disclose", "plan", "yes",
+    "disclose", "job_name", "plan", "yes",
 ])]
 #[command(next_help_heading = MACHINES)]
 pub(crate) struct GatewayMarketArgs {
@@ -111,6 +138,10 @@ pub(crate) struct GatewayMarketArgs {
     pub(crate) verifiers: Option<String>,
     #[command(flatten)]
     pub(crate) encryption: super::trust::TrustArgs,
+    /// Name of the jobs that serve the model, which everybody can see in the ledger; by default
+    /// "gateway", which does not reveal the model.
+    #[arg(long, value_name = "NAME", value_parser = public_name)]
+    pub(crate) job_name: Option<String>,
     /// Dry run: show the plan without adding the model.
     #[arg(long)]
     pub(crate) plan: bool,
@@ -123,6 +154,12 @@ pub(crate) struct GatewayMarketArgs {
 pub(crate) struct SetModelArgs {
     /// Name of the model.
     pub(crate) name: String,
+    /// Give the model this further name. An alias of another model moves to this one. May be repeated.
+    #[arg(long = "alias", value_name = "ALIAS", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) aliases: Vec<String>,
+    /// Take this alias from the model. May be repeated.
+    #[arg(long = "remove-alias", value_name = "ALIAS")]
+    pub(crate) removed_aliases: Vec<String>,
     /// Amount that a million tokens count towards a key's --daily-budget, in MAI.
     #[arg(long, value_name = "MAI", value_parser = amount)]
     pub(crate) price: Option<u128>,
@@ -193,6 +230,13 @@ pub(crate) struct OptionalLimit<T>(pub(crate) Option<T>);
 
 fn amount(text: &str) -> Result<u128, String> {
     parse_mai(text).map_err(|error| error.message().to_owned())
+}
+
+fn public_name(text: &str) -> Result<String, String> {
+    if (1..=JOB_NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("expected 1 to {JOB_NAME_BYTES_MAX} bytes without control characters"))
 }
 
 fn amount_limit(text: &str) -> Result<OptionalLimit<u128>, String> {

@@ -101,7 +101,7 @@ pub(crate) struct AdapterArg {
 }
 
 /// Parses `[NAME=]DIRECTORY`. A directory whose path contains `=` can be given with a leading `./`.
-fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
+pub(super) fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
     let (name, directory) = match text.split_once('=') {
         Some((name, directory)) if !text.starts_with(['.', '/']) => (Some(name), directory),
         _ => (None, text),

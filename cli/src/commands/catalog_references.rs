@@ -39,6 +39,7 @@ pub(crate) async fn resolve_options(
             Some(GatewayCommand::Add(add)) => {
                 resolve_names(context, [&mut add.served.model], true).await
             }
+            Some(GatewayCommand::Update { model, .. }) => resolve_names(context, model, true).await,
             _ => Ok(()),
         },
         Subcommands::Train(args) => {

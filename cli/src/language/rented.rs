@@ -12,6 +12,7 @@ use matrixai_gateway::ModelOptions;
 use matrixai_infer::{
     Buyer, MarketTerms, PinnedBundle, Placement, Plan, Router, ServedRouter, Workload, frontend_of,
 };
+use matrixai_protocol::Hash;
 use matrixai_server::{ServedModel, offline::ModelFrontend};
 use std::sync::Arc;
 
@@ -76,16 +77,18 @@ impl RentedModel {
         Ok((Plan::of(buyer, &self.terms, &pinned.model, Workload::default()).await?, pinned))
     }
 
+    /// Returns the hash of the model's files.
+    pub(crate) fn hash(&self, pinned: &PinnedBundle) -> Hash {
+        files_hash(&pinned.model, serde_json::from_slice(self.source.texts()).unwrap_or_default())
+    }
+
     pub(crate) fn served_by(
         self,
         name: String,
         router: &Router,
         pinned: &PinnedBundle,
     ) -> ServedModel {
-        let fingerprint = files_hash(
-            &pinned.model,
-            serde_json::from_slice(self.source.texts()).unwrap_or_default(),
-        );
+        let fingerprint = self.hash(pinned);
         let model = Arc::new(ServedRouter::new(router.clone(), &pinned.model, &self.terms));
         ServedModel::Remote { name, frontend: self.frontend, model, fingerprint }
     }

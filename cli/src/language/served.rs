@@ -17,7 +17,7 @@ use matrixai_protocol::{
     language::{Decoder, SEQUENCE_MAX},
     sha256,
 };
-use matrixai_server::{ServedAdapter, ServedModel};
+use matrixai_server::{Fingerprint, ServedAdapter, ServedModel};
 use matrixai_texts::adapter::AdapterConfig;
 use std::{
     fs, io,
@@ -38,17 +38,26 @@ pub(crate) struct ServedModels {
     pub(crate) kv_cache_bytes: Option<u64>,
 }
 
+/// The hashes of the files that a model's options name.
+pub(crate) struct ModelHashes {
+    /// The hash from which the model's `system_fingerprint` is derived.
+    pub(crate) model: Hash,
+    /// The hash that also covers the further adapters. Without any, it equals `model`.
+    pub(crate) with_adapters: Hash,
+}
+
 impl ServedModelArgs {
     /// Returns the options with the names that were left out, which are derived from the sources.
     pub(crate) fn options(&self) -> ModelOptions {
-        let adapter = |name: &Option<String>, directory: &PathBuf| {
-            (name.clone().unwrap_or_else(|| default_name(directory)), directory.clone())
-        };
         ModelOptions {
             name: self.name.clone().unwrap_or_else(|| default_name(Path::new(&self.model))),
             model: self.model.clone(),
             revision: self.revision.clone(),
-            adapters: self.adapters.iter().map(|of| adapter(&of.name, &of.directory)).collect(),
+            adapters: self
+                .adapters
+                .iter()
+                .map(|of| named_adapter(of.name.as_deref(), &of.directory))
+                .collect(),
             context: self.context,
             kv_cache_mib: self.kv_cache_mib,
             batch: self.batch,
@@ -108,8 +117,31 @@ impl ServedModels {
     }
 }
 
+/// Hashes a model's files without loading it. The call blocks while it reads all weights.
+pub(crate) fn hash_files(options: &ModelOptions) -> Result<ModelHashes> {
+    let (name, revision) = (options.model.as_str(), options.revision.as_deref());
+    let reader = InputReader::new("");
+    let fingerprint: Fingerprint = match PretrainedEncoder::open(name, revision, &reader)? {
+        Some(encoder) => Box::new(encoder.fingerprint()?),
+        None => Box::new(Pretrained::open(Some(name), revision, None, &reader)?.fingerprint()?),
+    };
+    let model = fingerprint().map_err(|error| Error::local(&format!("read {name}"), error))?;
+    let mut with_adapters = model;
+    for (_, directory) in &options.adapters {
+        let adapter = hash_adapter(directory)
+            .map_err(|error| Error::local(&format!("read {}", directory.display()), error))?;
+        with_adapters = sha256(&[&with_adapters, &adapter]);
+    }
+    Ok(ModelHashes { model, with_adapters })
+}
+
 fn device_of(args: &ModelOptions) -> Result<Option<DeviceChoice>> {
     args.device.as_deref().map(str::parse).transpose().map_err(Error::usage)
+}
+
+/// Returns an adapter's directory with its name, which by default is that of the directory.
+pub(crate) fn named_adapter(name: Option<&str>, directory: &Path) -> (String, PathBuf) {
+    (name.map_or_else(|| default_name(directory), str::to_owned), directory.to_owned())
 }
 
 /// Returns a Hugging Face name unchanged, and the last component of a local path, so that clients

@@ -15,7 +15,8 @@ use crate::{
 use matrixai_inference::AdapterId;
 use serde_json::Value;
 use std::{
-    fmt,
+    collections::BTreeMap,
+    fmt, mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -27,6 +28,8 @@ const REMOVED_AWAITED_FOR: Duration = Duration::from_secs(600);
 /// The models that a server offers, which may change while it runs.
 pub struct ModelRegistry {
     groups: Mutex<Vec<ModelGroup>>,
+    /// The name of the model for which each alias stands.
+    aliases: Mutex<BTreeMap<String, String>>,
     /// The names of the models that were removed recently, each with the time.
     removed: Mutex<Vec<(String, Instant)>>,
     /// The time at which the server started, in seconds since 1970.
@@ -49,6 +52,7 @@ pub(super) struct NamedModel {
     pub(super) backend: Backend,
 }
 
+#[derive(Clone)]
 pub(super) enum Backend {
     Decoder(DecoderHandle),
     Encoder(EncoderHandle),
@@ -100,6 +104,7 @@ impl Default for ModelRegistry {
     fn default() -> Self {
         Self {
             groups: Mutex::default(),
+            aliases: Mutex::default(),
             removed: Mutex::default(),
             started: chrono::Utc::now().timestamp(),
         }
@@ -135,6 +140,17 @@ impl ModelRegistry {
         }
     }
 
+    /// Replaces the aliases, each of which is mapped to a model's name. An alias is offered whenever its
+    /// model is.
+    pub fn set_aliases(&self, aliases: BTreeMap<String, String>) {
+        let mut removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        removed.retain(|(_, at)| at.elapsed() < REMOVED_AWAITED_FOR);
+        let mut current = self.aliases.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = mem::replace(&mut *current, aliases);
+        let gone = earlier.into_keys().filter(|alias| !current.contains_key(alias));
+        removed.extend(gone.map(|alias| (alias, Instant::now())));
+    }
+
     /// Whether a model was removed so recently that it may be about to return with other options.
     pub(super) fn may_return(&self, name: &str) -> bool {
         let removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -150,7 +166,18 @@ impl ModelRegistry {
     }
 
     pub(super) fn models(&self) -> Vec<Arc<NamedModel>> {
-        self.lock().iter().flat_map(|group| &group.models).cloned().collect()
+        let mut models: Vec<Arc<NamedModel>> =
+            self.lock().iter().flat_map(|group| &group.models).cloned().collect();
+        let aliases = self.aliases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut aliased = Vec::new();
+        for (alias, name) in aliases.iter() {
+            if let Some(model) = models.iter().find(|model| model.name == *name) {
+                let backend = model.backend.clone();
+                aliased.push(Arc::new(NamedModel { name: alias.clone(), backend }));
+            }
+        }
+        models.append(&mut aliased);
+        models
     }
 
     pub(super) fn check_threads(&self) -> ApiResult<()> {

@@ -38,6 +38,7 @@ pub(super) fn run(
                 apply(settings, args).map(|()| secret)
             })?;
             show_secret(&args.name, secret);
+            warn_about_budget(directory, args)?;
         }
         GatewayKeyCommand::List => {
             let (settings, days) = (directory.existing_settings()?, directory.recent_usage(1)?);
@@ -49,6 +50,7 @@ pub(super) fn run(
                 apply(settings, args).map(|()| *settings != earlier)
             })?;
             show_done(&args.name, if is_changed { "changed" } else { "left as it is" });
+            warn_about_budget(directory, args)?;
         }
         GatewayKeyCommand::Rotate { name } => {
             show_secret(
@@ -67,8 +69,6 @@ pub(super) fn run(
 /// Changes the settings of a key that the options name.
 fn apply(settings: &mut GatewaySettings, args: &KeyArgs) -> Result<()> {
     settings.check_models_exist(&args.models)?;
-    let has_no_prices =
-        !settings.models.is_empty() && settings.models.iter().all(|model| model.price == 0);
     let KeyEntry { limits, models, is_admin, .. } = settings.key(&args.name)?;
     for (limit, given) in [
         (&mut limits.requests_per_minute, args.requests_per_minute),
@@ -78,15 +78,20 @@ fn apply(settings: &mut GatewaySettings, args: &KeyArgs) -> Result<()> {
         *limit = given.map_or(*limit, |given| given.0);
     }
     limits.daily_budget = args.daily_budget.map_or(limits.daily_budget, |given| given.0);
-    if args.daily_budget.is_some_and(|given| given.0.is_some()) && has_no_prices {
-        output::note(
-            "No model has a price, so the budget limits nothing yet. `gateway set MODEL --price MAI` sets one.",
-        );
-    }
     if args.all_models || !args.models.is_empty() {
         models.clone_from(&args.models);
     }
     *is_admin = args.admin.unwrap_or(*is_admin);
+    Ok(())
+}
+
+/// Names the models whose cost the key's budget does not limit, if the options concern that budget.
+fn warn_about_budget(directory: &GatewayDirectory, args: &KeyArgs) -> Result<()> {
+    if args.daily_budget.is_some() || args.all_models || !args.models.is_empty() {
+        let mut settings = directory.existing_settings()?;
+        let key = settings.key(&args.name)?.clone();
+        settings.budget_warnings(&key).iter().for_each(|text| output::note(text));
+    }
     Ok(())
 }
 

@@ -1,32 +1,30 @@
 //! `gateway add`, `list`, `set` and `remove`.
 
-use super::service::terms_of;
+use super::{
+    service::terms_of,
+    versions::{
+        Loading, POLL_INTERVAL, await_loading, local_version, version_with, with_absolute_paths,
+    },
+};
 use crate::{
     args::{AddModelArgs, ModelMarketArgs, SetModelArgs},
     commands::CliContext,
-    language::{line, market, rented::RentedModel, served::ServedModels},
+    language::{line, market, rented::RentedModel},
     output::{self, Format},
 };
 use matrixai_client::encryption::TrustOptions;
 use matrixai_client::{Error, Result, catalog::royalty_limit};
 use matrixai_gateway::{
-    GatewayDirectory, ModelEntry, ModelOptions, ModelState, RentalEntry, models_table, now_ms,
+    GatewayDirectory, GatewaySettings, ModelEntry, ModelState, RentalEntry, models_table, now_ms,
 };
 use matrixai_infer::FleetPlan;
 use matrixai_protocol::money::rounded;
 use serde_json::json;
-use std::{
-    path::{self, Path},
-    time::Duration,
-};
-use tokio::time::{Instant, sleep};
+use std::time::{Duration, Instant};
 
 const REPLICAS_MAX_DEFAULT: u16 = 4;
-/// The time for which `add` waits until a running gateway has loaded the model.
-const LOADING_WAIT: Duration = Duration::from_secs(60);
-/// The time for which `set` waits until it has applied a budget.
+/// The time for which `set` waits until a running gateway has applied a budget.
 const CHANGE_WAIT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn add(
     context: &CliContext,
@@ -43,12 +41,18 @@ pub(super) async fn add(
             "give --daily-budget to rent machines, --own-machines to use yours, or --here to run the model on the gateway's host",
         ));
     }
-    let options = with_absolute_paths(args.served.options())?;
-    directory.settings()?.unwrap_or_default().check_names_free(&options.names())?;
-    let mut entry =
-        ModelEntry { added_ms: now_ms(), options, price: args.price.unwrap_or(0), rental: None };
+    let mut entry = ModelEntry {
+        added_ms: now_ms(),
+        updated_ms: 0,
+        options: with_absolute_paths(args.served.options())?,
+        version: None,
+        aliases: args.aliases.clone(),
+        price: args.price.unwrap_or(0),
+        rental: None,
+    };
+    directory.settings()?.unwrap_or_default().check_names_free(&entry.names())?;
     if args.served.here {
-        ServedModels::load(&entry.options, None)?;
+        entry.version = Some(local_version(&entry.options)?);
     } else if !plan(context, args, &mut entry).await? {
         return Ok(());
     }
@@ -56,56 +60,45 @@ pub(super) async fn add(
         settings.models.push(entry.clone());
         Ok(settings.clone())
     })?;
-    let (name, deadline) = (&entry.options.name, Instant::now() + LOADING_WAIT);
-    loop {
-        let value =
-            models_table([&entry].into_iter(), &directory.status(&settings)?).values.remove(0);
-        let text = match serde_json::from_value(value["state"].clone()).unwrap_or_default() {
-            ModelState::Loading if Instant::now() < deadline => {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            ModelState::Failed => {
-                let reason = value["reason"].as_str().unwrap_or_default();
-                let text = format!(
-                    "the model was added, but the running gateway cannot load it: {reason}"
-                );
-                return Err(Error::refused(text)
-                    .named("load_failed")
-                    .with_hint("; the gateway keeps trying until `gateway remove`"));
-            }
-            ModelState::Loading => {
-                format!("The model {name} was added, and the gateway is still loading it.")
-            }
-            ModelState::Stopped => {
-                format!("The model {name} was added, and is served once `matrixai gateway` runs.")
-            }
-            _ => format!("The gateway serves the model {name}."),
-        };
-        output::show(context.format, &value, || text);
-        return Ok(());
-    }
+    let name = &entry.options.name;
+    warn_about_budgets(&settings, name);
+    let (loading, value) = await_loading(directory, &entry).await?;
+    let text = match loading {
+        Loading::Failed(reason) => {
+            let text =
+                format!("the model was added, but the running gateway cannot load it: {reason}");
+            return Err(Error::refused(text)
+                .named("load_failed")
+                .with_hint("; the gateway keeps trying until `gateway remove`"));
+        }
+        Loading::Pending => {
+            format!("The model {name} was added, and the gateway is still loading it.")
+        }
+        Loading::NotRunning => {
+            format!("The model {name} was added, and is served once `matrixai gateway` runs.")
+        }
+        Loading::Done => format!("The gateway serves the model {name}."),
+    };
+    output::show(context.format, &value, || text);
+    Ok(())
 }
 
-/// Makes the paths independent of this command's working directory. Symbolic links are kept.
-fn with_absolute_paths(mut options: ModelOptions) -> Result<ModelOptions> {
-    let absolute = |path: &Path| {
-        path::absolute(path)
-            .map_err(|error| Error::local(&format!("find {}", path.display()), error))
-    };
-    if Path::new(&options.model).exists() {
-        options.model = absolute(Path::new(&options.model))?.display().to_string();
+/// Warns if a key that may use this model has a budget that does not limit the model's cost.
+fn warn_about_budgets(settings: &GatewaySettings, name: &str) {
+    let Some(model) = settings.models.iter().find(|of| of.options.name == name) else { return };
+    let mut keys = settings.keys.iter().filter(|key| !key.is_revoked());
+    if keys.any(|key| key.limits.daily_budget.is_some() && key.may_use(model))
+        && let Some(warning) = model.budget_warning()
+    {
+        output::note(&warning);
     }
-    for (_, directory) in &mut options.adapters {
-        *directory = absolute(directory)?;
-    }
-    Ok(options)
 }
 
 /// Plans the model's machines and completes its entry. Returns whether the plan is to be carried out.
 async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry) -> Result<bool> {
     let (given, trust) = (&args.market, trust_of(context, args));
     let mut rental = RentalEntry {
+        job_name: given.job_name.clone(),
         plan: FleetPlan::default(),
         query: given.query.clone(),
         verifiers: given.verifiers.clone(),
@@ -125,6 +118,7 @@ async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry)
         RentedModel::open(&buyer, terms_of(&rental, given.stages), &entry.options).await?;
     model.terms.require_current_workers();
     let (plan, pinned) = model.plan(&buyer).await?;
+    entry.version = Some(version_with(&model.hash(&pinned), &entry.options));
     if let Some(name) = model.listed_name.clone().filter(|_| args.served.name.is_none()) {
         entry.options.name = name;
     }
@@ -183,28 +177,26 @@ pub(super) fn list(directory: &GatewayDirectory, format: Format) -> Result<()> {
         } else {
             output::table(table.header, &table.rows)
         };
-        let reasons = status
-            .models
-            .iter()
-            .filter_map(|(name, of)| Some(format!("{name}: {}", of.reason.as_ref()?)));
-        let problems =
-            reasons.chain(status.storage_failure.clone()).map(|text| output::one_line(&text));
+        let problems = status.problems().into_iter().map(|text| output::one_line(&text));
         [state, models].into_iter().chain(problems).collect::<Vec<_>>().join("\n")
     });
     Ok(())
 }
 
 pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: Format) -> Result<()> {
-    let SetModelArgs { ref name, price, daily_budget, min_replicas, max_replicas, idle_s } = *args;
+    let SetModelArgs { ref name, price, daily_budget, min_replicas, max_replicas, idle_s, .. } =
+        *args;
+    let changes_aliases = !args.aliases.is_empty() || !args.removed_aliases.is_empty();
     let changes_rental =
         daily_budget.is_some() || min_replicas.or(max_replicas).is_some() || idle_s.is_some();
-    if price.is_none() && !changes_rental {
+    if price.is_none() && !changes_rental && !changes_aliases {
         return Err(Error::usage(
-            "give --price, --daily-budget, --min-replicas, --max-replicas or --idle",
+            "give --price, --alias, --remove-alias, --daily-budget, --min-replicas, --max-replicas or --idle",
         ));
     }
     directory.existing_settings()?;
     let settings = directory.change(|settings| {
+        settings.change_aliases(name, &args.aliases, &args.removed_aliases)?;
         let model = settings.model(name)?;
         model.price = price.unwrap_or(model.price);
         match &mut model.rental {
@@ -221,13 +213,16 @@ pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: For
             }
             None if changes_rental => {
                 return Err(Error::usage(format!(
-                    "{name} runs on the gateway's host, so only its --price can be set"
+                    "{name} runs on the gateway's host, so only its price and its aliases can be set"
                 )));
             }
             None => {}
         }
         Ok(settings.clone())
     })?;
+    if price == Some(0) || !args.aliases.is_empty() {
+        warn_about_budgets(&settings, name);
+    }
     // A request right after this command must not be told to wait until midnight.
     let is_pending = || {
         let status = directory.status(&settings).ok().and_then(|mut of| of.models.remove(name));

@@ -3,15 +3,21 @@
 use crate::{
     args::GatewayArgs,
     commands::{CliContext, serve, serve_rented::unless_interrupted},
-    language::{line, market, rented::RentedModel, served::ServedModels},
+    language::{
+        line, market,
+        rented::RentedModel,
+        served::{ServedModels, hash_files},
+    },
     output,
 };
 use matrixai_client::{Error, Result, market::VerifierQuery};
 use matrixai_gateway::{
-    GatewayService, LoadedModel, ModelEntry, ModelLoader, ModelState, ModelSupervisor, RentalEntry,
+    GatewayService, LoadedModel, ModelEntry, ModelLoader, ModelOptions, ModelState,
+    ModelSupervisor, RentalEntry, StartRouter,
 };
 use matrixai_infer::{FleetStore, MarketTerms, Router};
-use matrixai_server::RecordDirectory;
+use matrixai_protocol::Hash;
+use matrixai_server::{RecordDirectory, ServedModel};
 use matrixai_transport::WebCertificate;
 use serde_json::json;
 use std::{
@@ -21,13 +27,21 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tokio::{runtime::Runtime, sync::oneshot};
+use tokio::{
+    runtime::{Handle, Runtime},
+    sync::oneshot,
+};
 
-/// The public name of the jobs, which must not reveal the model's.
+/// The default name of the jobs, which is public and must not reveal the model's.
 const JOB_NAME: &str = "gateway";
 /// The time for which connections wait for the models after a start. Later requests for a model that is
 /// still loading are told to try again.
 const LOADING_WAIT: Duration = Duration::from_secs(5);
+
+struct Loader {
+    context: CliContext,
+    runtime: Handle,
+}
 
 pub(super) fn run(
     runtime: &Runtime,
@@ -52,12 +66,8 @@ pub(super) fn run(
         serve::base_url(address).replacen("http", if is_encrypted { "https" } else { "http" }, 1);
     let notify = Arc::new(|text: &str| output::note(&output::one_line(text)));
     let service = GatewayService::open(path, &base_url, args.queue.into(), notify)?;
-    let handle = runtime.handle().clone();
-    let loader: ModelLoader = Arc::new(move |entry, directory| match &entry.rental {
-        Some(rental) => handle.block_on(load_rented(&context, (entry, rental), directory)),
-        None => ServedModels::load(&entry.options, None)
-            .map(|served| LoadedModel { models: served.models, router: None }),
-    });
+    let loader: Arc<dyn ModelLoader> =
+        Arc::new(Loader { context, runtime: runtime.handle().clone() });
     let supervisor =
         ModelSupervisor::start(Arc::clone(&service), loader, runtime.handle().clone())?;
     let began = Instant::now();
@@ -68,8 +78,7 @@ pub(super) fn run(
     }
 
     let settings = service.settings();
-    let names: Vec<String> =
-        settings.models.iter().flat_map(|model| model.options.names()).collect();
+    let names: Vec<String> = settings.models.iter().flat_map(ModelEntry::names).collect();
     let keys = settings.keys.iter().filter(|key| !key.is_revoked()).count();
     let page_url = base_url.trim_end_matches("v1");
     let value = json!({ "base_url": base_url, "address": address.to_string(), "page": page_url, "models": names, "keys": keys });
@@ -114,7 +123,7 @@ pub(super) fn run(
 
 pub(super) fn terms_of(rental: &RentalEntry, stages: Option<u32>) -> MarketTerms {
     MarketTerms {
-        name: JOB_NAME.to_owned(),
+        name: rental.job_name.as_deref().unwrap_or(JOB_NAME).to_owned(),
         budget: (!rental.uses_own_machines).then_some(rental.plan.budget),
         query: rental.query.clone(),
         verifiers: VerifierQuery::new(rental.query.as_deref(), rental.verifiers.as_deref()),
@@ -126,25 +135,56 @@ pub(super) fn terms_of(rental: &RentalEntry, stages: Option<u32>) -> MarketTerms
     }
 }
 
+impl ModelLoader for Loader {
+    fn load(&self, entry: &ModelEntry, directory: RecordDirectory) -> Result<LoadedModel> {
+        match &entry.rental {
+            Some(rental) => self.runtime.block_on(load_rented(self, (entry, rental), directory)),
+            None => load_here(entry),
+        }
+    }
+
+    fn hash(&self, options: &ModelOptions) -> Result<Hash> {
+        Ok(hash_files(options)?.with_adapters)
+    }
+}
+
+fn load_here(entry: &ModelEntry) -> Result<LoadedModel> {
+    let options = entry.pinned_options();
+    let mut models = ServedModels::load(&options, None)?.models;
+    // The files are hashed last, so that a change during the loading is noticed too.
+    let hashes = hash_files(&options)?;
+    entry.check_hash(&hashes.with_adapters)?;
+    let known = hashes.model;
+    if let Some(
+        ServedModel::Decoder { fingerprint, .. } | ServedModel::Encoder { fingerprint, .. },
+    ) = models.first_mut()
+    {
+        // The server would otherwise hash the files a second time.
+        *fingerprint = Box::new(move || Ok(known));
+    }
+    Ok(LoadedModel { models, hash: hashes.with_adapters, router: None })
+}
+
 async fn load_rented(
-    context: &CliContext,
+    loader: &Loader,
     (entry, rental): (&ModelEntry, &RentalEntry),
     directory: RecordDirectory,
 ) -> Result<LoadedModel> {
-    let (mut buyer, stages) = (market::buyer(context).await?, &rental.plan.stages);
+    let (mut buyer, stages) = (market::buyer(&loader.context).await?, &rental.plan.stages);
     let (name, notify) = (entry.options.name.clone(), Arc::clone(&buyer.notify));
     buyer.notify = Arc::new(move |text| notify(&format!("{name}: {text}")));
-    let mut model =
-        RentedModel::open(&buyer, terms_of(rental, Some(stages.len() as u32)), &entry.options)
-            .await?;
+    let (terms, options) = (terms_of(rental, Some(stages.len() as u32)), entry.pinned_options());
+    let mut model = RentedModel::open(&buyer, terms, &options).await?;
     // Older workers would share cached prefixes between keys.
     model.terms.require_current_workers();
     let store = FleetStore::new(directory, Arc::clone(&model.source));
     let mut pinned =
         store.pin(model.source.describe(model.context), &buyer.account, &model.terms)?;
+    let hash = model.hash(&pinned);
+    entry.check_hash(&hash)?;
     if stages.last().map(|last| last.end) != Some(pinned.model.all_layers().end) {
         return Err(Error::usage("the model's files have another number of layers now")
-            .with_hint(": remove the model and add it again"));
+            .with_hint(": accept them with `matrixai gateway update`"));
     }
     if stages.len() > 1 {
         pinned.divide(&model.source)?;
@@ -152,10 +192,11 @@ async fn load_rented(
     pinned.upload(&buyer, &model.source).await?;
     let (_, settings) =
         entry.router_settings().ok_or_else(|| Error::usage("the model has no rental"))?;
-    let router =
-        Router::start((&buyer, &model.terms, &rental.plan), &pinned, settings, Some(store)).await?;
-    Ok(LoadedModel {
-        models: vec![model.served_by(entry.options.name.clone(), &router, &pinned)],
-        router: Some(router),
-    })
+    let ((router, pending), terms) = (Router::pending(true), model.terms.clone());
+    let models = vec![model.served_by(options.name, &router, &pinned)];
+    let (runtime, plan) = (loader.runtime.clone(), rental.plan.clone());
+    let start: StartRouter = Box::new(move || {
+        runtime.block_on(pending.start((&buyer, &terms, &plan), &pinned, settings, Some(store)))
+    });
+    Ok(LoadedModel { models, hash, router: Some((router, start)) })
 }
