@@ -73,7 +73,7 @@ use identity::{DataDir, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
 use matrixai_proto::v1;
-use matrixai_protocol::{Hash, ids::machine_id};
+use matrixai_protocol::{Hash, ids::machine_id, language::MARKED_ANSWERS_RULES_VERSION};
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
@@ -462,14 +462,16 @@ async fn run_worker(
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
                     let models_on_gpu = devices.gpu().is_some();
-                    let v1::Welcome { takes_features, takes_disputes: disputes, .. } =
-                        *welcomes.borrow();
+                    let v1::Welcome {
+                        takes_features, takes_disputes: disputes, rules_version, ..
+                    } = *welcomes.borrow();
                     let features = || v1::Features {
                         models_on_gpu,
                         disputes,
                         training_options: disputes,
                         storage: disputes,
                         encryption: disputes,
+                        marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
                         shares_inputs: disputes && config.artifacts.share,
                         ..arrays.containers.features()
                     };

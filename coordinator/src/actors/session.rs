@@ -349,6 +349,7 @@ impl Actor for SessionActor {
             silence_ms: millis(self.silence_timeout),
             takes_features: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
             takes_disputes: state.rules_version() >= matrixai_state::rules::DISPUTES,
+            rules_version: state.rules_version(),
         };
         self.send(Down::Welcome(welcome), ctx);
         self.shared.live().connected(self.machine, &self.down);

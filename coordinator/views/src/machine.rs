@@ -29,6 +29,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "storage": of.storage,
             "shares_inputs": of.shares_inputs,
             "encryption": of.encryption,
+            "marked_answers": of.marked_answers,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

@@ -137,6 +137,7 @@ impl FakeSession {
         let welcome = Welcome {
             takes_features: true,
             takes_disputes: true,
+            rules_version: matrixai_protocol::language::MARKED_ANSWERS_RULES_VERSION,
             cluster_id: CLUSTER.to_vec(),
             machine,
             now_ms: LEDGER_MS,

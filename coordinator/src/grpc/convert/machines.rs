@@ -116,6 +116,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         storage: state.abilities(row.id).contains(Abilities::STORAGE),
         encryption: state.abilities(row.id).contains(Abilities::ENCRYPTION),
         shares_inputs: state.abilities(row.id).contains(Abilities::SHARES_INPUTS),
+        marked_answers: state.abilities(row.id).contains(Abilities::MARKED_ANSWERS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),

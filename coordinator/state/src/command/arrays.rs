@@ -364,6 +364,8 @@ impl Abilities {
     pub const CONFIRMED: Self = Self(1_024);
     /// Buyers can seal a job's key to the machine.
     pub const ENCRYPTION: Self = Self(Self::DECRYPTS.0 | Self::CONFIRMED.0);
+    /// The worker has the reward `number` that honours marked answers.
+    pub const MARKED_ANSWERS: Self = Self(2_048);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

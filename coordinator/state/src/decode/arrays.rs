@@ -206,6 +206,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::STORAGE, c.storage)
         .with(Abilities::DECRYPTS, c.encryption)
         .with(Abilities::SHARES_INPUTS, c.streams && c.shares_inputs)
+        .with(Abilities::MARKED_ANSWERS, c.marked_answers)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -199,6 +199,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Encryption => self.has(Abilities::ENCRYPTION),
             TextAttribute::SharesInputs => self.has(Abilities::SHARES_INPUTS),
             TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
+            TextAttribute::MarkedAnswers => self.has(Abilities::MARKED_ANSWERS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -386,6 +387,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Storage
             | TextAttribute::SharesInputs
             | TextAttribute::Encryption
+            | TextAttribute::MarkedAnswers
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
@@ -432,6 +434,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Storage
         | TextAttribute::SharesInputs
         | TextAttribute::Encryption
+        | TextAttribute::MarkedAnswers
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os

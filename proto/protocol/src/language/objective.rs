@@ -17,6 +17,9 @@ pub const REWARD_MAX: u32 = 1000;
 /// The operations that one unit of a reward program's fuel is billed as. A core interprets about 3
 /// billion units per second, and does about 50 billion operations.
 pub const OPS_PER_FUEL: u64 = 16;
+/// The first rules version in which workers can declare the feature `marked_answers`, which the reward
+/// `number` needs.
+pub const MARKED_ANSWERS_RULES_VERSION: u32 = 7;
 
 /// The quantity that a training optimises.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -46,6 +46,7 @@ pub(crate) fn machine(name: &str, price: &str) -> Machine {
         disputes: true,
         training_options: true,
         storage: true,
+        marked_answers: true,
         ..Default::default()
     };
     let speed = v1::Speed { kernel: "fgemm".to_owned(), samples: 5, ..Default::default() };
@@ -200,6 +201,7 @@ impl AttributeSource for Machine {
             TextAttribute::Disputes => yes_or_no(features.disputes),
             TextAttribute::TrainingOptions => yes_or_no(features.training_options),
             TextAttribute::Storage => yes_or_no(features.storage),
+            TextAttribute::MarkedAnswers => yes_or_no(features.marked_answers),
             other => panic!("the fake machines have no attribute `{}`", other.name()),
         };
         (!text.is_empty()).then_some(text.into())

@@ -150,6 +150,8 @@ attributes! {
         SharesInputs = "shares_inputs",
         /// Whether the machine can run encrypted jobs: `yes` or `no`.
         Encryption = "encryption",
+        /// Whether the machine's worker has the reward `number` that honours marked answers: `yes` or `no`.
+        MarkedAnswers = "marked_answers",
     }
 }
 

@@ -299,6 +299,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         private_networks: args.get("streams") == Some("private"),
         storage: args.get("storage").is_some(),
         shares_inputs: false,
+        marked_answers: args.get("marked_answers") == Some("yes"),
         encryption: args.number("encryption", 0) == 1,
         step_sync: args.get("step_sync") == Some("yes"),
         disputes: args.get("disputes") == Some("yes"),
