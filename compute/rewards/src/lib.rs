@@ -4,7 +4,8 @@
 #![forbid(unsafe_code)]
 
 mod group;
-mod numbers;
+mod last_number;
+mod number;
 mod pattern;
 mod program;
 mod schema;
@@ -37,8 +38,9 @@ pub type CommandRunner = Arc<dyn Fn(&str, &[u8]) -> Result<Vec<u8>, String> + Se
 pub enum RewardRule {
     /// 1 if the reply equals one of the example's answers, apart from surrounding white space.
     Exact,
-    /// 1 if the last number in the reply equals the last number in one of the answers.
-    Number,
+    /// 1 if the last digits in the reply equal the last digits in one of the answers. Data format 6
+    /// called this rule `number`, and its jobs and proofs still depend on it.
+    LastNumber,
     /// 1 if the pattern matches somewhere in the completion.
     Regex(String),
     /// 1 if the reply is a JSON object or array.
@@ -51,6 +53,9 @@ pub enum RewardRule {
     Module(Vec<u8>),
     /// A native command.
     Command(String),
+    /// 1 if the number that the reply gives as its answer equals that of one of the answers. Only
+    /// workers with the feature `marked_answers` can decode this variant.
+    Number,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +86,7 @@ pub struct Rewards {
 #[derive(Clone)]
 enum Compiled {
     Exact,
+    LastNumber,
     Number,
     Regex(Regex),
     Json,
@@ -138,6 +144,12 @@ impl Rewards {
         &self.list
     }
 
+    /// Returns whether only workers with the feature `marked_answers` can apply these rewards.
+    #[must_use]
+    pub fn needs_marked_answers(&self) -> bool {
+        self.list.iter().any(|reward| reward.rule == RewardRule::Number)
+    }
+
     /// Applies the rewards in order, until one fails. `proceed` is called every few milliseconds of a
     /// program, and returns false to cancel it.
     ///
@@ -186,7 +198,8 @@ impl RewardRule {
     pub fn suits(&self, answers: &[&str]) -> bool {
         match self {
             Self::Exact => !answers.is_empty(),
-            Self::Number => answers.iter().any(|answer| numbers::last(answer).is_some()),
+            Self::LastNumber => answers.iter().any(|answer| last_number::last(answer).is_some()),
+            Self::Number => answers.iter().any(|answer| number::of_answer(answer).is_some()),
             _ => true,
         }
     }
@@ -199,6 +212,7 @@ impl WeightedReward {
         }
         Ok(match &self.rule {
             RewardRule::Exact => Compiled::Exact,
+            RewardRule::LastNumber => Compiled::LastNumber,
             RewardRule::Number => Compiled::Number,
             RewardRule::Regex(text) => Compiled::Regex(pattern::compile(text)?),
             RewardRule::Json => Compiled::Json,
@@ -231,10 +245,17 @@ impl Compiled {
         let json = |text: &str| serde_json::from_str::<Value>(reply(text)).ok();
         Ok(match self {
             Self::Exact => each(&|text| Ok(answers().any(|answer| answer.trim() == reply(text)))),
-            Self::Number => each(&|text| {
-                let given = numbers::last(reply(text));
-                Ok(given.is_some() && answers().any(|answer| numbers::last(answer) == given))
+            Self::LastNumber => each(&|text| {
+                let given = last_number::last(reply(text));
+                Ok(given.is_some() && answers().any(|answer| last_number::last(answer) == given))
             }),
+            Self::Number => {
+                let right: Vec<_> = answers().copied().filter_map(number::of_answer).collect();
+                each(&|text| {
+                    let given = number::of_reply(reply(text));
+                    Ok(given.is_some_and(|given| right.iter().any(|of| of.matches(given))))
+                })
+            }
             Self::Regex(pattern) => each(&|text| Ok(pattern.is_match(text))),
             Self::Json => {
                 each(&|text| Ok(json(text).is_some_and(|of| of.is_object() || of.is_array())))

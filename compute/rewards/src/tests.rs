@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use RewardRule::{Exact, Json, Length, Number};
+use RewardRule::{Exact, Json, LastNumber, Length, Number};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -52,15 +52,33 @@ fn built_in_rewards_judge_the_reply() {
     check(Exact, "Paris\n", &[" Paris", "<think>Rome?</think>\nParis"], &["paris", "Paris.", ""]);
     let right = ["1234.5", "$1,234.50.", "7 or 01234.5 kg", "3-1234.5", "…1234.5"];
     check(
-        Number,
+        LastNumber,
         "4 + 5\n#### 1,234.5",
         &right,
         &["1234", "-1234.5", "1234.5 or 7", "12,34.5", "none"],
     );
-    check(Number, "-.5", &["−0.50", "It is -$0.5."], &["0.5", "-5", "<think>-0.5</think>"]);
-    check(Number, "0", &["-0.0", "1, 2,0"], &["10", ""]);
+    check(LastNumber, "-.5", &["−0.50", "It is -$0.5."], &["0.5", "-5", "<think>-0.5</think>"]);
+    check(LastNumber, "0", &["-0.0", "1, 2,0"], &["10", ""]);
     check(RewardRule::Regex(r"^\d+ é$".into()), "", &["12 é"], &["12 é\nmore", " 1 é"]);
     check(Json, "", &[" {\"a\": [1]} ", "[]"], &["1", "\"a\"", "{\"a\": 1", "{} {}"]);
+}
+
+#[test]
+fn the_reward_number_judges_the_marked_answer_after_the_reasoning() {
+    let right = [r"\boxed{18} in 3 days", r"<think>\boxed{17}</think>18"];
+    let wrong = [r"\boxed{17}, and not 18", r"<think>\boxed{18}</think>17", r"<think>\boxed{18}"];
+    check(Number, "9 * 2 = 18\n#### 18\nChecked in 2 ways.", &right, &wrong);
+    assert!(Number.suits(&["#DIV/0!", "0"]) && !Number.suits(&["#DIV/0!", "1, 5, 9"]));
+}
+
+#[test]
+fn a_released_data_set_keeps_the_rule_of_the_last_number() {
+    // Each encoding has one reward with the weight 1, which zigzag encoding doubles, and its variant.
+    let [released, current] = [[1, 2, 1], [1, 2, 8]].map(|bytes| Rewards::parse(&bytes).unwrap());
+    assert_eq!([&released.list()[0].rule, &current.list()[0].rule], [&LastNumber, &Number]);
+    assert!(current.needs_marked_answers() && !released.needs_marked_answers());
+    check(LastNumber, "18", &[r"\boxed{17}, and not 18"], &[r"\boxed{18} in 3 days"]);
+    check(LastNumber, r"40,\!320", &["320"], &["40320"]);
 }
 
 #[test]
@@ -171,7 +189,7 @@ proptest! {
         bytes in prop::collection::vec(0u8..9, 0..12),
         (schema, value) in (any_json(), any_json()),
     ) {
-        if let Some(number) = numbers::last(&text) {
+        if let Some(number) = last_number::last(&text) {
             prop_assert!(number.is_empty() || number.parse::<f64>().is_ok_and(|of| of != 0.0), "{number}");
         }
         prop_assert!(program::rewards_e6(text.as_bytes(), 1).iter().flatten().all(|of| of.abs() <= MAGNITUDE_E6_MAX));

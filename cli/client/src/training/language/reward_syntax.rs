@@ -7,6 +7,7 @@ use std::path::Path;
 pub(super) enum RewardSource<'a> {
     Exact,
     Number,
+    LastNumber,
     Json,
     Regex(&'a str),
     Schema(&'a str),
@@ -25,6 +26,7 @@ pub(super) fn parse(text: &str) -> (f64, Option<RewardSource<'_>>) {
     {
         ("exact", None) => RewardSource::Exact,
         ("number", None) => RewardSource::Number,
+        ("last-number", None) => RewardSource::LastNumber,
         ("json", None) => RewardSource::Json,
         ("regex", Some(pattern)) => RewardSource::Regex(pattern),
         ("schema", Some(path)) => RewardSource::Schema(path),

@@ -34,13 +34,14 @@ pub(super) fn load(options: &[String], reader: &InputReader) -> Result<Rewards> 
 fn rule(source: Option<RewardSource<'_>>, reader: &InputReader) -> Result<RewardRule> {
     let Some(source) = source else {
         return Err(Error::usage(
-            "a reward is exact, number, json, length, length:TOKENS, regex:PATTERN, schema:FILE or \
-             FILE.wasm, or with --here also FILE.py or command:COMMAND",
+            "a reward is exact, number, last-number, json, length, length:TOKENS, regex:PATTERN, \
+             schema:FILE or FILE.wasm, or with --here also FILE.py or command:COMMAND",
         ));
     };
     Ok(match source {
         RewardSource::Exact => RewardRule::Exact,
         RewardSource::Number => RewardRule::Number,
+        RewardSource::LastNumber => RewardRule::LastNumber,
         RewardSource::Json => RewardRule::Json,
         RewardSource::Regex(pattern) => RewardRule::Regex(pattern.to_owned()),
         RewardSource::Schema(path) => {

@@ -1,4 +1,5 @@
-//! Finds the last number in a text. Decimal numbers are compared as texts, so no rounding is involved.
+//! The reward `last-number`, which finds the last number in a text. Decimal numbers are compared as texts,
+//! so no rounding is involved. Released proofs depend on every result, so this code must not change.
 
 /// Returns the last number without separators of thousands, leading zeros and trailing zeros after its
 /// point. A minus sign counts unless it follows a letter or a digit, as in `3-5`. A fraction becomes a decimal number.
