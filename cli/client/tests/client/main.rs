@@ -8,5 +8,6 @@ mod arrays;
 mod fake;
 mod language;
 mod offers;
+mod rewards;
 mod tables;
 mod verified;

@@ -24,7 +24,10 @@ use crate::{
 };
 use crate::{encryption::ModelEncryption, market::VerifierQuery};
 use matrixai_proto::{envelope::Signer, v1};
-use matrixai_protocol::{language::Precision, spec::TrainingSpec};
+use matrixai_protocol::{
+    language::{MARKED_ANSWERS_RULES_VERSION, Precision},
+    spec::TrainingSpec,
+};
 use std::sync::LazyLock;
 
 /// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
@@ -51,6 +54,8 @@ struct Market<'a> {
     rules_version: u32,
     /// Whether machines whose workers do not take part in disputes are left out.
     avoids_older_workers: bool,
+    /// Whether the job's rewards need workers with the feature `marked_answers`.
+    needs_marked_answers: bool,
 }
 
 /// The machines that meet the requirements of one mode.
@@ -120,6 +125,7 @@ impl LanguageJob {
             encryption,
             rules_version,
             avoids_older_workers: false,
+            needs_marked_answers: self.needs_marked_answers(),
         };
         options.verifier_query().warn_if_ignored(client).await?;
         let limits = SpendingLimits {
@@ -145,8 +151,17 @@ impl LanguageJob {
     /// Refuses options that a cluster with this rules version does not know.
     ///
     /// # Errors
-    /// Fails for int8, recomputation, DPO and GRPO before rules version 6.
+    /// Fails for int8, recomputation, DPO and GRPO before rules version 6, and for the reward `number`
+    /// before version 7.
     pub fn check_options(&self, rules_version: u32) -> Result<()> {
+        let lacks_only_number = OPTIONS_RULES_VERSION..MARKED_ANSWERS_RULES_VERSION;
+        if self.needs_marked_answers() && lacks_only_number.contains(&rules_version) {
+            return Err(Error::refused(format!(
+                "--reward number needs rules version {MARKED_ANSWERS_RULES_VERSION}, but the \
+                 cluster runs version {rules_version}"
+            ))
+            .with_hint(": use --reward last-number, or ask the operator to upgrade the cluster"));
+        }
         if rules_version >= OPTIONS_RULES_VERSION || self.language().options.is_default() {
             return Ok(());
         }
@@ -159,6 +174,10 @@ impl LanguageJob {
              cluster runs version {rules_version}"
         ))
         .with_hint(": omit them, or ask the operator to upgrade the cluster"))
+    }
+
+    fn needs_marked_answers(&self) -> bool {
+        self.tokens.reward_data().is_some_and(|data| data.rewards().needs_marked_answers())
     }
 
     /// Whether the planner may choose recomputation, and that would admit smaller machines.
@@ -178,7 +197,8 @@ impl LanguageJob {
         let chosen = if recomputes { recomputing } else { TrainingSpec::clone };
         let (spec, step_spec) = (chosen(&self.spec), self.step_spec.as_ref().map(chosen));
         let (options, language) = (market.options, spec.language().unwrap_or(self.language()));
-        let work = TrainingCost::of(language, work::counted_share(&self.tokens));
+        let work = TrainingCost::of(language, work::counted_share(&self.tokens))
+            .with_reward_fuel(self.expected_fuel);
         let rounds =
             RoundsPlanner { spec: &spec, may_split_batch: self.uses_default_steps, work, options };
         if mode == Some(SyncMode::Rounds) {
@@ -355,6 +375,7 @@ impl Market<'_> {
     async fn supply(&self, spec: &TrainingSpec, demand: Demand) -> Result<Supply> {
         let mut requirements =
             Requirement::all(spec, demand.disk_gib, (self.options, self.rules_version))?;
+        requirements.extend(self.needs_marked_answers.then_some(Requirement::MarkedAnswers));
         requirements.extend(demand.durations_s.iter().copied().map(Requirement::Duration));
         requirements.extend(self.avoids_older_workers.then_some(Requirement::Disputes));
         let offered = self.search(&requirements).await?;

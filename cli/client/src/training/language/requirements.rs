@@ -44,6 +44,9 @@ pub(super) enum Requirement {
     Version(String),
     /// The worker takes part in refereed disputes. The planner drops this if it cannot be met.
     Disputes,
+    /// The worker has the reward `number`. The ledger cannot see a job's rewards, so the order states
+    /// this. The order also selects the verifiers, because GRPO is step-synchronous.
+    MarkedAnswers,
 }
 
 impl Requirement {
@@ -120,6 +123,7 @@ impl Requirement {
             Self::Version(condition) => condition.clone(),
             Self::Disputes => market::PLAYS_DISPUTES.to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
+            Self::MarkedAnswers => "marked_answers == \"yes\"".to_owned(),
         }
     }
 
@@ -212,6 +216,10 @@ impl Requirement {
             Self::Disputes => {
                 format!("the job needs workers that take part in disputes; {too_few}")
             }
+            Self::MarkedAnswers => format!(
+                "--reward number needs workers of a version that supports it, unlike --reward \
+                 last-number; {too_few}"
+            ),
             Self::StepSync => format!(
                 "--sync step needs workers of a version that supports it, unlike --sync rounds; \
                  {too_few}"

@@ -16,6 +16,8 @@ use matrixai_rewards::{CompletionText, ONE_E6};
 /// The number of prompts in a trial, and the most completions of each.
 const PROMPTS: usize = 4;
 const COMPLETIONS_MAX: u32 = 8;
+/// The typical size of a token's text, in bytes.
+const TOKEN_BYTES: usize = 4;
 /// The largest model that samples on this machine's CPU, in parameters, and the largest product of its
 /// parameters and a completion's tokens. Such a trial takes about a minute on two cores.
 const PARAMETERS_MAX: u64 = 2_000_000_000;
@@ -30,11 +32,12 @@ pub(super) fn can_sample(decoder: &Decoder, settings: GroupSettings) -> bool {
 
 impl LanguageJob {
     /// Returns the lines of the summary that describe the trial, or none for another objective. Without
-    /// the model, the rewards get fixed texts, which still shows whether they work.
+    /// the model, the rewards get fixed texts, which still shows whether they work. The trial also sets
+    /// the fuel that the plan expects.
     ///
     /// # Errors
     /// Fails if the model cannot be loaded, or if the rewards fail for every prompt.
-    pub(super) fn try_rewards(&self) -> Result<Vec<String>> {
+    pub(super) fn try_rewards(&mut self) -> Result<Vec<String>> {
         let (language, tokens) = (self.language(), &self.tokens);
         let Some((settings, data)) = language.options.objective.groups().zip(tokens.reward_data())
         else {
@@ -62,10 +65,12 @@ impl LanguageJob {
         } else {
             prompts.iter().map(|prompt| fixed_texts(data, prompt.index)).collect()
         };
-        let (mut scored, mut failures) = (Vec::new(), Vec::new());
+        let (mut scored, mut failures, mut fuel) = (Vec::new(), Vec::new(), 0u64);
         for (prompt, texts) in prompts.iter().zip(&groups) {
             let scores = data.score((prompt.index, prompt.seed), texts, settings, &mut || true);
-            match scores.map_err(|error| Error::local("try the rewards", error))?.rewards_e6 {
+            let scores = scores.map_err(|error| Error::local("try the rewards", error))?;
+            fuel = fuel.max(scores.fuel * u64::from(settings.group) / texts.len().max(1) as u64);
+            match scores.rewards_e6 {
                 Ok(rewards_e6) => scored.push(rewards_e6),
                 Err(reason) => failures.push(reason),
             }
@@ -85,8 +90,26 @@ impl LanguageJob {
             failures
                 .push(format!("for a group of one completion, as in every evaluation, {reason}"));
         }
+        if let Some(texts) = groups.first().filter(|_| settings.fuel > 0) {
+            let largest = largest_group(texts, settings);
+            let scores = data.score((prompt.index, prompt.seed), &largest, settings, &mut || true);
+            fuel = fuel.max(scores.map_or(settings.fuel, |of| of.fuel));
+        }
+        self.expected_fuel = fuel.min(settings.fuel);
         Ok(describe(&scored, &failures, samples.then(|| groups[0][0].text.as_str())))
     }
+}
+
+/// Repeats a trial's texts until the group and each completion have their maximum size. The fuel of most
+/// programs grows with their input, and the trial's own texts may be few and short.
+fn largest_group(texts: &[CompletionText], settings: GroupSettings) -> Vec<CompletionText> {
+    let characters = settings.max_tokens as usize * TOKEN_BYTES;
+    let lengthened = |of: &CompletionText| CompletionText {
+        text: of.text.chars().chain([' ']).cycle().take(characters).collect(),
+        tokens: settings.max_tokens,
+        finished: of.finished,
+    };
+    texts.iter().cycle().take(settings.group as usize).map(lengthened).collect()
 }
 
 fn fixed_texts(data: &RewardData, index: usize) -> Vec<CompletionText> {
@@ -95,7 +118,7 @@ fn fixed_texts(data: &RewardData, index: usize) -> Vec<CompletionText> {
         [record.answers.first().copied().unwrap_or("42"), record.title, "I do not know.", ""];
     let completion = |text: &str| CompletionText {
         text: text.to_owned(),
-        tokens: text.len().div_ceil(4) as u32,
+        tokens: text.len().div_ceil(TOKEN_BYTES) as u32,
         finished: true,
     };
     texts.map(completion).into()

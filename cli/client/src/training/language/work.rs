@@ -89,8 +89,8 @@ pub(super) struct TrainingCost {
 }
 
 impl TrainingCost {
-    /// Computes the costs. `counted_share` is the fraction of tokens that contribute to the loss;
-    /// only those pass through the output layer.
+    /// Computes the costs without reward programs. `counted_share` is the fraction of tokens that
+    /// contribute to the loss; only those pass through the output layer.
     pub(super) fn of(language: &LanguageSpec, counted_share: f64) -> Self {
         let decoder = &language.decoder;
         let (width, vocabulary) = (f64::from(decoder.width), f64::from(decoder.vocabulary));
@@ -113,8 +113,7 @@ impl TrainingCost {
             false => f64::from(language.evaluation_work()) / work,
         };
         Self {
-            // Reward programs count with all their fuel, so that the job's funds suffice.
-            example: example + (language.reward_fuel() * OPS_PER_FUEL) as f64,
+            example,
             evaluation: evaluated_share * example,
             update: TRAINED_OPS * trained + FROZEN_OPS * frozen,
             trace_hash: HASH_OPS * trained,
@@ -122,6 +121,11 @@ impl TrainingCost {
             frozen,
             loading: LOAD_OPS * all,
         }
+    }
+
+    /// Adds the cost of reward programs that use this much fuel for each example.
+    pub(super) fn with_reward_fuel(self, fuel: u64) -> Self {
+        Self { example: self.example + (fuel * OPS_PER_FUEL) as f64, ..self }
     }
 
     pub(super) fn step(&self, batch: u32) -> f64 {
