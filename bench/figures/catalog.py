@@ -254,6 +254,11 @@ BENCHMARKS = [
     Benchmark("grpo-speed", "dpo-and-grpo", "python3 bench/peers/post_training.py speed $MATRIXAI", (*TRAINING, "compute/inference"), [
         Figure("f32", "Speed of GRPO in f32 relative to trl", lambda o: o.number(r"^MatrixAI in f32: \S+ s, # times"), digits=1, at_least=3),
     ]),
+    Benchmark("number-reward", "dpo-and-grpo", "python3 bench/peers/number_reward.py $MATH500", ("compute/rewards",), [
+        Figure("disagreement", "Disagreement of the reward `number` with math-verify", lambda o: o["number"]["disagreement_percent"], "%", 1, at_most=1,
+               note=lambda o: f"of {o['number']['accepted']} prompts"),
+        Figure("left-out", "Prompts that it leaves out although their answer is one number", lambda o: o["number"]["numbers_left_out"], at_most=0),
+    ], reports_misses=True),
     Benchmark("dpo", "dpo-and-grpo", "python3 bench/peers/post_training.py dpo $MATRIXAI $GSM8K", TRAINING, [
         Figure("f32", "Largest difference from trl's DPO loss, in f32", lambda o: o.number(" # % for f32"), "%", 2, at_most=1),
         Figure("int8", "The same in int8", lambda o: o.number(" # % for int8"), "%", 1, at_most=1),
