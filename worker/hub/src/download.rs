@@ -80,14 +80,17 @@ impl Download<'_> {
         }
     }
 
-    /// Makes one request for all missing bytes and appends them to the partial file.
+    /// Makes one request for as many missing bytes as it may have, and appends them to the partial
+    /// file.
     fn append(
         &self,
         mut part: &File,
         from: u64,
         should_continue: ProgressCallback<'_>,
     ) -> Result<(), HubError> {
-        let mut tail = self.remote.tail(&self.url, from, &mut || should_continue(from))?;
+        let until = self.bytes.min(from + self.remote.request_bytes_max);
+        let wanted = (from..until, self.bytes);
+        let mut tail = self.remote.at_least(&self.url, wanted, &mut || should_continue(from))?;
         if tail.end.is_some_and(|end| end != self.bytes) {
             return Err(HubError::HashMismatch);
         }
@@ -95,7 +98,7 @@ impl Download<'_> {
         let (mut length, mut buffer) = (tail.start, vec![0; BUFFER_BYTES]);
         while should_continue(length) {
             let read = match tail.body.read(&mut buffer) {
-                Ok(0) if length == self.bytes => return Ok(()),
+                Ok(0) if length >= until => return Ok(()),
                 Ok(0) => return Err(HubError::Unreachable("the file ends early".to_owned())),
                 Ok(read) => read,
                 Err(error) => return Err(HubError::Unreachable(error.to_string())),

@@ -186,7 +186,7 @@ impl Hub {
             return Ok(bytes);
         }
         let url = self.remote.url(model, &file.name);
-        let mut tail = self.remote.tail(&url, range.start, should_continue)?;
+        let mut tail = self.remote.at_least(&url, (range.clone(), file.bytes), should_continue)?;
         if tail.end.is_some_and(|end| end != file.bytes) {
             return Err(HubError::HashMismatch);
         }

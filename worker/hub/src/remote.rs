@@ -24,6 +24,8 @@ const REDIRECTS: RedirectPolicy =
     RedirectPolicy { redirects_max: 8, plain_http: PlainHttp::FromPlainHttp };
 /// The interval at which a retry delay checks whether the caller has cancelled.
 const PAUSE_SLICE: Duration = Duration::from_millis(100);
+/// The most bytes that one request asks for. The Hub's CDN may refuse a response of more than 50 GB.
+const REQUEST_BYTES_MAX: u64 = 16 << 30;
 /// The response header with the hash of a file that is stored on another server.
 const LINKED_TAG: &str = "x-linked-etag";
 
@@ -41,6 +43,8 @@ pub(crate) struct Remote {
     /// the first one.
     pub(crate) retries: u32,
     pub(crate) first_pause: Duration,
+    /// The most bytes that one request asks for. A larger file is fetched in several ranges.
+    pub(crate) request_bytes_max: u64,
     /// The callback that receives a message for the user before each retry delay.
     pub(crate) on_pause: Arc<dyn Fn(&str) + Send + Sync>,
 }
@@ -55,7 +59,7 @@ pub(crate) struct FileMetadata {
     pub(crate) bytes: u64,
 }
 
-/// The response to a range request for the rest of a file.
+/// The response to a range request.
 pub(crate) struct RangeResponse {
     /// The offset at which the body starts. It is 0 if the server does not support ranges.
     pub(crate) start: u64,
@@ -80,6 +84,7 @@ impl Remote {
             offline,
             retries: retry::RETRIES_MAX,
             first_pause: retry::FIRST_PAUSE,
+            request_bytes_max: REQUEST_BYTES_MAX,
             on_pause: Arc::new(|_| ()),
         }
     }
@@ -116,7 +121,34 @@ impl Remote {
         from: u64,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<RangeResponse, HubError> {
-        let response = self.send(url, Request::From(from), should_continue)?;
+        self.open(url, from, Request::From(from), should_continue)
+    }
+
+    /// Requests at least a range of a file of `file_bytes`. The request has an end only if the file is
+    /// too large for one response.
+    pub(crate) fn at_least(
+        &self,
+        url: &str,
+        (range, file_bytes): (Range<u64>, u64),
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<RangeResponse, HubError> {
+        let request = if file_bytes > self.request_bytes_max {
+            Request::Part(range.start, range.end.saturating_sub(1).max(range.start))
+        } else {
+            Request::From(range.start)
+        };
+        self.open(url, range.start, request, should_continue)
+    }
+
+    /// Sends a request whose range starts at byte `from`.
+    fn open(
+        &self,
+        url: &str,
+        from: u64,
+        request: Request,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<RangeResponse, HubError> {
+        let response = self.send(url, request, should_continue)?;
         let (start, end) = if response.status() == 206 {
             (from, header(&response, "content-range").and_then(|range| range.rsplit('/').next()))
         } else {

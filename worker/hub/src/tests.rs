@@ -144,6 +144,40 @@ fn a_download_resumes_after_a_stop_or_a_broken_connection() {
 }
 
 #[test]
+fn a_file_that_is_too_large_for_one_response_is_fetched_in_ranges() {
+    // Like the Hub's CDN, this server refuses a request for more bytes than its limit.
+    let server = Server::new(|request| {
+        let range = request.lines().find_map(|line| {
+            let (first, last) = line.strip_prefix("range: bytes=")?.split_once('-')?;
+            Some((first.parse::<usize>().ok()?, last.parse::<usize>().ok()?))
+        });
+        match range {
+            Some((first, last)) if last - first < 5 => {
+                let headers = format!("content-range: bytes {first}-{last}/12\r\n");
+                answer(206, &headers, &TEXT[first..=last])
+            }
+            _ => answer(400, "", ""),
+        }
+    });
+    let limited = |server: &Server| {
+        let mut hub = server.hub();
+        hub.remote.request_bytes_max = 5;
+        hub
+    };
+    let (hub, hash) = (limited(&server), sha256(&[b"ell"]));
+    let part = hub.pinned_range((&model(), &file(TEXT)), 1..4, &hash, &mut || true);
+    assert_eq!(part.unwrap(), b"ell");
+    assert_eq!(hub.pinned(&model(), &file(TEXT), &mut |_| true).unwrap(), TEXT.as_bytes());
+    let ranges = ["get ", "bytes=0-4", "bytes=5-9", "bytes=10-11"];
+    assert_eq!(ranges.map(|about| server.request_count(about)), [4, 1, 1, 1]);
+
+    let ignores_ranges = Server::new(|_| answer(200, "", TEXT));
+    let whole = limited(&ignores_ranges).pinned(&model(), &file(TEXT), &mut |_| true);
+    assert_eq!(whole.unwrap(), TEXT.as_bytes());
+    assert_eq!(ignores_ranges.request_count("get "), 1);
+}
+
+#[test]
 fn a_damaged_cache_is_repaired() {
     for server in [Server::new(breaking), Server::new(|_| answer(200, "", TEXT))] {
         write_file(&server.blob(TEXT), "HELLO WORLD\n");
