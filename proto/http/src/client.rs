@@ -18,7 +18,7 @@ use ureq::{
     Agent, Body, Proxy, RequestBuilder,
     config::Config,
     http::{Response, Uri},
-    tls::{Certificate, RootCerts, TlsConfig},
+    tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
     unversioned::{
         resolver::Resolver as _,
         transport::{DefaultConnector, NextTimeout, time},
@@ -32,14 +32,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(30);
 static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
-    #[allow(
-        deprecated,
-        reason = "ring has no post-quantum key exchange, and is our only crypto library"
-    )]
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    tls.build()
+    tls_config(&roots)
 });
 
 /// An HTTP client that follows redirects. It returns a response of any status without an error.
@@ -151,6 +144,24 @@ pub fn user_agent(url: &Uri) -> Result<Agent, InvalidNetworkSetting> {
     Ok(config(proxy(url)?, IO_TIMEOUT).into())
 }
 
+/// Works like [`user_agent`], but trusts only the certificate authorities in a PEM file's contents.
+///
+/// # Errors
+/// Fails if the proxy is invalid, or if `pem` has no certificate.
+pub fn user_agent_trusting(url: &Uri, pem: &[u8]) -> Result<Agent, InvalidNetworkSetting> {
+    let mut roots = Vec::new();
+    for item in parse_pem(pem).map_while(Result::ok) {
+        if let PemItem::Certificate(root) = item {
+            roots.push(root);
+        }
+    }
+    if roots.is_empty() {
+        let reason = "the CA bundle contains no certificate: name a file in the PEM format";
+        return Err(InvalidNetworkSetting(reason.to_owned()));
+    }
+    Ok(config_with_tls(proxy(url)?, IO_TIMEOUT, tls_config(&roots)).into())
+}
+
 /// Whether a host resolves to a public internet address. The host is resolved but not contacted.
 pub fn is_public(url: &Uri) -> bool {
     let timeout =
@@ -166,9 +177,24 @@ fn proxy(url: &Uri) -> Result<Option<Proxy>, InvalidNetworkSetting> {
     chosen.map(|url| Proxy::new(&url)).transpose().map_err(|error| invalid(&error))
 }
 
+fn tls_config(roots: &[Certificate<'static>]) -> TlsConfig {
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and is our only crypto library"
+    )]
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(roots))
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    tls.build()
+}
+
 fn config(proxy: Option<Proxy>, read_timeout: Duration) -> Config {
+    config_with_tls(proxy, read_timeout, TLS.clone())
+}
+
+fn config_with_tls(proxy: Option<Proxy>, read_timeout: Duration, tls: TlsConfig) -> Config {
     Agent::config_builder()
-        .tls_config(TLS.clone())
+        .tls_config(tls)
         .proxy(proxy)
         .max_idle_connections(IDLE_CONNECTIONS_MAX)
         .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)

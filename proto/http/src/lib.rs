@@ -9,7 +9,9 @@ mod headers;
 mod network;
 mod redirect;
 
-pub use client::{HttpClient, HttpResponse, ReadMethod, guarded_agent, is_public, user_agent};
+pub use client::{
+    HttpClient, HttpResponse, ReadMethod, guarded_agent, is_public, user_agent, user_agent_trusting,
+};
 pub use error::{InvalidNetworkSetting, RequestError};
 pub use guard::AddressGuard;
 pub use headers::{header, retry_after};
