@@ -59,6 +59,7 @@ def main() -> None:
                 sys.exit(f"SeaweedFS did not start:\n{(directory / 'log.txt').read_text()[-2000:]}")
             time.sleep(0.1)
         variables = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_REGION": "us-east-1", "BUCKET_FILES": files}
+        variables["AWS_EC2_METADATA_DISABLED"] = "true"
         print(json.dumps(variables | {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3.port']}"}), flush=True)
         sys.stdin.read()
     finally:

@@ -7,7 +7,8 @@ use crate::{
     transfer::{self, Readers, Uploader, packing::run_blocking},
 };
 use matrixai_buckets::{
-    AwsSettings, Bucket, BucketError, ListedObject, S3_SCHEME, S3Location, UploadBody, in_parallel,
+    AwsSettings, Bucket, BucketError, ListedObject, Presigner, S3_SCHEME, S3Location, UploadBody,
+    in_parallel,
 };
 use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{
@@ -26,6 +27,10 @@ use std::{
 
 /// The longest time for which S3 accepts a presigned URL, in seconds.
 pub const LIFETIME_S_MAX: u32 = 7 * 86_400;
+/// The shortest lifetime of URLs that a job may ask for, in seconds.
+pub(crate) const LIFETIME_S_MIN: u32 = 10;
+/// The longest time after which a failed renewal of a job's URLs is repeated.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The most objects below one prefix.
 pub(crate) const OBJECTS_MAX: usize = 100_000;
 const CACHE: &str = "buckets";
@@ -80,12 +85,14 @@ impl NamedObjects {
         }
         let objects = match bucket.list(&location.prefix(), OBJECTS_MAX) {
             Err(error @ BucketError::Refused(401 | 403, _))
-                if !AwsSettings::from_environment()?.has_credentials() =>
+                if !bucket.settings().has_credentials() =>
             {
                 return Err(Error::from(error)
                     .with_detail(". No credentials were found")
                     .with_hint(
-                        ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE",
+                        ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a \
+                         profile with credentials. An EC2 instance's role is used only if \
+                         AWS_EC2_METADATA_SERVICE_ENDPOINT or the profile names its metadata service",
                     ));
             }
             objects => objects?,
@@ -103,6 +110,12 @@ impl NamedObjects {
         self.prefix.is_some()
     }
 
+    /// Checks that every key can be a file's path. A caller that selects objects does so first, so
+    /// that unrelated keys do not matter.
+    pub(crate) fn check_keys(&self) -> Result<()> {
+        Ok(self.objects.iter().try_for_each(|object| self.bucket.check_key(&object.key))?)
+    }
+
     /// Returns an object's key below the prefix, or the name of the single object.
     pub(crate) fn relative<'a>(&'a self, object: &'a ListedObject) -> &'a str {
         self.prefix.as_ref().map_or(self.location.name(), |prefix| &object.key[prefix.len()..])
@@ -111,6 +124,7 @@ impl NamedObjects {
     /// Downloads the objects into the user's cache, and returns the directory that has them under their
     /// relative keys. Unchanged objects are not fetched again, and a partial one resumes.
     pub(crate) fn download(&self, observer: &dyn Observer) -> Result<PathBuf> {
+        self.check_keys()?;
         CacheEntry::prune(CACHE);
         let entry = CacheEntry::open(
             CACHE,
@@ -194,28 +208,46 @@ pub(crate) fn upload(
 
 /// Presigns all requests of a job. This call blocks.
 fn sign(transfers: &v1::BucketTransfers) -> Result<v1::BucketSignatures> {
-    let (lifetime, mut buckets) =
-        (Duration::from_secs(transfers.lifetime_s.into()), BTreeMap::new());
+    let settings = AwsSettings::from_environment()?;
+    // A renewal replaces signatures that may still work, so its credentials must be valid.
+    let is_renewal = !transfers.signatures.is_empty();
+    if is_renewal && !settings.has_credentials() {
+        return Err(Error::usage("renewing a job's URLs needs the bucket's credentials")
+            .with_hint(": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"));
+    }
     let inputs = || transfers.inputs.iter().flat_map(|input| &input.object);
     let (outputs, prefix) = (
         || transfers.output.iter().flat_map(|of| &of.known),
         transfers.output.as_ref().and_then(|of| of.prefix.as_ref()),
     );
+    let mut buckets: BTreeMap<&str, Bucket> = BTreeMap::new();
     for object in inputs().chain(prefix) {
-        if let Entry::Vacant(entry) = buckets.entry(&object.bucket)
-            && !object.url.starts_with(&entry.insert(open(&object.bucket)?).object("").url)
-        {
+        let Entry::Vacant(entry) = buckets.entry(object.bucket.as_str()) else { continue };
+        let bucket = entry.insert(Bucket::open(&settings, &object.bucket)?);
+        if !object.url.starts_with(&bucket.object("").url) {
             return Err(Error::usage(format!(
                 "the job reads or writes {}, which the AWS settings do not lead to",
                 object.url
             ))
             .with_hint(": check AWS_ENDPOINT_URL and AWS_PROFILE"));
         }
+        if is_renewal {
+            match bucket.check(&object.key) {
+                // The machines may reach a bucket that this computer cannot reach at the moment.
+                Ok(()) | Err(BucketError::Unreachable(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    let lifetime = Duration::from_secs(transfers.lifetime_s.into());
+    let mut presigners: BTreeMap<&str, Presigner<'_>> = BTreeMap::new();
+    for (name, bucket) in &buckets {
+        presigners.insert(*name, Presigner::new(bucket, lifetime)?);
     }
     let presign = |objects: &mut dyn Iterator<Item = &v1::BucketObject>, writes| {
         let mut previous = String::new();
         let shortened = objects.map(|object| {
-            let signed = buckets[&object.bucket].presign(&object.key, writes, lifetime);
+            let signed = presigners[object.bucket.as_str()].object(&object.key, writes);
             let is_repeated =
                 std::mem::replace(&mut previous, signed.query.clone()) == signed.query;
             v1::UrlSignature {
@@ -226,14 +258,23 @@ fn sign(transfers: &v1::BucketTransfers) -> Result<v1::BucketSignatures> {
         shortened.collect()
     };
     let form = prefix
-        .map(|of| buckets[&of.bucket].presign_prefix(&of.key, lifetime))
+        .map(|of| presigners[of.bucket.as_str()].prefix(&of.key))
         .transpose()?
         .unwrap_or_default();
     Ok(v1::BucketSignatures {
         inputs: presign(&mut inputs(), false),
         outputs: presign(&mut outputs(), true),
         form,
+        lifetime_s: presigners
+            .values()
+            .map(Presigner::valid_for_s)
+            .fold(transfers.lifetime_s, u32::min),
     })
+}
+
+/// Returns the time after which URLs that remain valid for this many seconds are renewed.
+fn renewal_delay(valid_s: u64) -> Duration {
+    Duration::from_secs(valid_s.max(LIFETIME_S_MIN.into())) / 3
 }
 
 pub(crate) fn now_s() -> u64 {
@@ -242,17 +283,20 @@ pub(crate) fn now_s() -> u64 {
 
 impl Client {
     /// Presigns a job's requests, and stores the signatures where only its machines can read them.
+    /// Returns their hash, and the time for which they are valid in seconds.
     pub(crate) async fn store_signatures(
         &self,
         signer: &Signer,
         (custody, cipher): (&v1::Custody, &Cipher),
         transfers: &v1::BucketTransfers,
-    ) -> Result<Hash> {
+    ) -> Result<(Hash, u32)> {
         let transfers = transfers.clone();
-        let signatures = run_blocking(move || sign(&transfers)).await?.encode_to_vec();
-        Uploader { client: self, signer, readers: Readers::MachinesOf(transfer::vault(custody)?) }
-            .put(&cipher.encrypt(DataRole::Urls, signatures))
-            .await
+        let signatures = run_blocking(move || sign(&transfers)).await?;
+        let readers = Readers::MachinesOf(transfer::vault(custody)?);
+        let hash = Uploader { client: self, signer, readers }
+            .put(&cipher.encrypt(DataRole::Urls, signatures.encode_to_vec()))
+            .await?;
+        Ok((hash, signatures.lifetime_s))
     }
 
     async fn bucket_transfers(
@@ -268,46 +312,50 @@ impl Client {
             .zip(self.decrypt_bundle(&self.own_job_cipher(&job.id).await?, array).await?.buckets))
     }
 
-    /// Gives a job new presigned URLs, which its retries and recurring runs use too. Returns their
-    /// lifetime in seconds, or `None` if the job uses no bucket.
+    /// Gives a job new presigned URLs, which its retries and recurring runs use too. Returns the time
+    /// for which they are valid in seconds, or `None` if the job uses no bucket. That time is less than
+    /// the job's URL lifetime if the credentials expire earlier.
     ///
     /// # Errors
-    /// Fails if the job belongs to another account, or if the AWS settings lead to another endpoint.
+    /// Fails if the job belongs to another account, if the credentials are missing, expired or
+    /// refused, or if the AWS settings lead to another endpoint.
     pub async fn renew_urls(&self, signer: &Signer, job: &v1::Job) -> Result<Option<u32>> {
         let Some((custody, transfers)) = self.bucket_transfers(job).await? else { return Ok(None) };
-        // Unsigned URLs would replace signed ones that still work.
-        if !run_blocking(|| Ok(AwsSettings::from_environment()?.has_credentials())).await? {
-            return Err(Error::usage("renewing a job's URLs needs the bucket's credentials")
-                .with_hint(": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"));
-        }
-        let signatures = self
+        let (signatures, lifetime_s) = self
             .store_signatures(signer, (&custody, &self.own_job_cipher(&job.id).await?), &transfers)
-            .await?
-            .into();
-        self.submit_one(signer, Kind::RenewUrls(v1::RenewUrls { job: job.id.clone(), signatures }))
             .await?;
-        Ok(Some(transfers.lifetime_s))
+        let renewal = v1::RenewUrls { job: job.id.clone(), signatures: signatures.into() };
+        self.submit_one(signer, Kind::RenewUrls(renewal)).await?;
+        Ok(Some(lifetime_s))
     }
 
-    /// Renews a job's presigned URLs whenever a third of their lifetime has passed, until the job has
+    /// Renews a job's presigned URLs whenever a third of their validity has passed, until the job has
     /// closed. It returns at once for a job without a bucket. A failure is reported to the observer.
     pub async fn keep_urls_valid(&self, signer: &Signer, id: &[u8]) {
-        const RETRY: Duration = Duration::from_secs(60);
         let Ok(job) = self.job(id).await else { return };
         let Ok(Some((_, transfers))) = self.bucket_transfers(&job).await else { return };
-        let interval = Duration::from_secs(transfers.lifetime_s.into()) / 3;
-        let mut wait = Duration::from_secs(transfers.expires_s.saturating_sub(now_s()))
-            .saturating_sub(2 * interval);
+        let (interval, mut expires_s) =
+            (renewal_delay(transfers.lifetime_s.into()), transfers.expires_s);
+        // URLs that expire early with their credentials count as partly used up.
+        let mut wait =
+            Duration::from_secs(expires_s.saturating_sub(now_s())).saturating_sub(2 * interval);
         loop {
             tokio::time::sleep(wait).await;
             if self.job(id).await.is_ok_and(|job| !JobState::of(&job).is_open()) {
                 return;
             }
             wait = match self.renew_urls(signer, &job).await {
-                Ok(_) => interval,
+                Ok(valid_s) => {
+                    let valid_s = u64::from(valid_s.unwrap_or(transfers.lifetime_s));
+                    expires_s = now_s() + valid_s;
+                    renewal_delay(valid_s)
+                }
                 Err(error) => {
                     self.observer().notice(Notice::UrlsNotRenewed(error));
-                    interval.min(RETRY)
+                    let remaining_s = expires_s.saturating_sub(now_s());
+                    let delay =
+                        if remaining_s == 0 { interval } else { renewal_delay(remaining_s) };
+                    delay.min(RETRY_DELAY_MAX)
                 }
             };
         }

@@ -149,6 +149,11 @@ pub enum Notice {
     StdinNotStored,
     /// A job's presigned URLs could not be renewed, and that is tried again.
     UrlsNotRenewed(Error),
+    /// The server of a job's bucket has no POST uploads, so some outputs cannot go there directly.
+    NoFormUploads {
+        /// The `s3://` URL of the outputs' prefix.
+        url: String,
+    },
     /// A coordinator has listed a machine for a trusted owner without that owner's signature, so it gets no key.
     MachineUnsigned {
         /// The machine's short id.
@@ -183,6 +188,13 @@ impl fmt::Display for Notice {
                 write!(f, "Using the cached copy of {model} without contacting the Hub.")
             }
             Self::SettingsNotApplied { description } => f.write_str(description),
+            Self::NoFormUploads { url } => write!(
+                f,
+                "The server of {url} does not accept POST uploads, so machines can upload only the \
+                 files that --keep names literally. The files in a directory or matching a pattern \
+                 pass through the coordinators and count towards your storage quota. To avoid \
+                 that, keep one archive for each task."
+            ),
             Self::UrlsNotRenewed(error) => {
                 write!(f, "the job's bucket URLs were not renewed: {error}")
             }

@@ -73,6 +73,7 @@ fn start() -> Option<(Server, Cluster, Person)> {
         ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "AWS_ENDPOINT_URL"]
             .map(|name| (name, server.variable(name))),
     );
+    me.env.extend([("AWS_EC2_METADATA_DISABLED", "true".to_owned())]);
     Some((server, cluster, me))
 }
 

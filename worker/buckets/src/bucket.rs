@@ -1,21 +1,24 @@
 //! A bucket as its owner's client uses it.
 
 use crate::{
-    AwsSettings, BucketError, S3Location, Transport, UploadBody,
-    error::Result,
-    form,
-    location::is_plain_key,
-    transport::{Attempt, Pinned, plain_etag, retrying},
+    configuration::amazon_endpoint,
+    error::{BucketError, Result},
+    location::{S3Location, is_plain_key},
+    session::Session,
+    settings::AwsSettings,
+    transport::{Attempt, Pinned, Transport, UploadBody, plain_etag, retrying},
+    xml,
 };
 use jiff::Timestamp;
-use matrixai_http::{header, user_agent};
-use matrixai_proto::v1::{BucketObject, FormField, UrlSignature};
+use matrixai_http::header;
+use matrixai_proto::v1::{BucketObject, UrlSignature};
 use rusty_s3::{
-    Credentials, S3Action as _, UrlStyle,
+    Credentials, S3Action, UrlStyle,
     actions::{CreateMultipartUpload, ListObjectsV2},
 };
 use std::{
     io::{self, Read as _},
+    net::Ipv4Addr,
     ops::Range,
     time::Duration,
 };
@@ -24,22 +27,19 @@ use ureq::{
     http::{Method, Response, Uri},
 };
 
-const DEFAULT_REGION: &str = "us-east-1";
 /// The lifetime of the URLs that the client itself uses at once.
 const OWN_LIFETIME: Duration = Duration::from_secs(3_600);
 const PAGE_BYTES_MAX: u64 = 16 << 20;
 /// The size of the parts of a multipart upload. S3 allows 10,000 of them, and so 640 GiB.
 const UPLOAD_PART_BYTES: u64 = 64 << 20;
-const SIGNATURE_PARAMETER: &str = "&X-Amz-Signature=";
+pub(crate) const SIGNATURE_PARAMETER: &str = "&X-Amz-Signature=";
 
 /// A bucket, with the credentials that sign requests to it.
 #[derive(Debug)]
 pub struct Bucket {
-    inner: rusty_s3::Bucket,
-    credentials: Option<Credentials>,
-    transport: Transport,
-    /// The time of all presigned requests, which thereby have the same query.
-    signed_at: Timestamp,
+    pub(crate) inner: rusty_s3::Bucket,
+    pub(crate) settings: AwsSettings,
+    pub(crate) transport: Transport,
 }
 
 /// An object as a listing has found it.
@@ -55,28 +55,28 @@ impl Bucket {
     /// Prepares the requests to a bucket. A bucket of AWS is asked for its region.
     ///
     /// # Errors
-    /// Fails if the endpoint or the proxy is invalid.
+    /// Fails if the endpoint, the proxy or the CA bundle is invalid.
     pub fn open(settings: &AwsSettings, name: &str) -> Result<Self> {
-        let bucket =
-            Self::in_region(settings, name, settings.region.as_deref().unwrap_or(DEFAULT_REGION))?;
+        let bucket = Self::in_region(settings, name, &settings.region)?;
+        if settings.endpoint.is_some() {
+            return Ok(bucket);
+        }
         // AWS names the region in every answer, even in a refusal.
-        let answer = settings
-            .endpoint
-            .is_none()
-            .then(|| bucket.transport.0.head(bucket.inner.base_url().as_str()).call().ok())
-            .flatten();
-        answer
-            .as_ref()
-            .and_then(|of| header(of, "x-amz-bucket-region"))
-            .map_or(Ok(bucket), |region| Self::in_region(settings, name, region))
+        let url = bucket.inner.base_url().as_str().parse::<Uri>().ok();
+        match url.and_then(|url| bucket.transport.header_at(&url, "x-amz-bucket-region")) {
+            Some(region) => Self::in_region(settings, name, &region),
+            None => Ok(bucket),
+        }
     }
 
     fn in_region(settings: &AwsSettings, name: &str, region: &str) -> Result<Self> {
-        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-        let endpoint =
-            settings.endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.{domain}"));
-        // The wildcard in AWS's certificate does not cover a name with dots.
-        let is_host = settings.endpoint.is_none()
+        let endpoint = settings.endpoint.clone().unwrap_or_else(|| amazon_endpoint("s3", region));
+        let is_address = endpoint.parse::<Uri>().is_ok_and(|url| {
+            url.host().is_some_and(|host| host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok())
+        });
+        // The wildcard in a server's certificate does not cover a name with dots.
+        let is_host = settings.uses_virtual_hosts
+            && !is_address
             && !name.contains(|c: char| c == '.' || c == '_' || c.is_uppercase());
         let style = if is_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let invalid = || {
@@ -86,13 +86,14 @@ impl Bucket {
         let inner = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned())
             .map_err(|_| invalid())?;
         let uri: Uri = inner.base_url().as_str().parse().map_err(|_| invalid())?;
-        let agent = user_agent(&uri).map_err(|error| BucketError::Invalid(error.to_string()))?;
-        Ok(Self {
-            inner,
-            credentials: settings.credentials.clone(),
-            transport: Transport(agent),
-            signed_at: Timestamp::now(),
-        })
+        let transport = Transport::for_user(&uri, settings.ca_bundle.as_deref())?;
+        Ok(Self { inner, settings: settings.clone(), transport })
+    }
+
+    /// Returns the settings with which the bucket was opened.
+    #[must_use]
+    pub const fn settings(&self) -> &AwsSettings {
+        &self.settings
     }
 
     /// Returns the description of an object for a job's bundle.
@@ -111,7 +112,7 @@ impl Bucket {
         BucketObject { key: prefix.to_owned(), ..self.object("") }
     }
 
-    fn name(&self, key: &str) -> String {
+    pub(crate) fn name(&self, key: &str) -> String {
         S3Location { bucket: self.inner.name().to_owned(), key: key.to_owned() }.to_string()
     }
 
@@ -120,9 +121,8 @@ impl Bucket {
     /// # Errors
     /// Fails if the bucket refuses the request or cannot be reached.
     pub fn find(&self, key: &str) -> Result<Option<ListedObject>> {
-        let url = self.inner.head_object(self.credentials.as_ref(), key).sign(OWN_LIFETIME);
-        match retrying(&|| true, || {
-            self.transport.call(&self.name(key), (Method::HEAD, url.as_str()), &[], None)
+        match self.request(key, Method::HEAD, None, |credentials| {
+            self.url(self.inner.head_object(credentials, key))
         }) {
             Err(BucketError::Refused(404, _)) => Ok(None),
             Err(error) => Err(error),
@@ -142,32 +142,35 @@ impl Bucket {
     }
 
     /// Lists the objects below a prefix in order of their keys, without the markers of directories.
+    /// The objects that the caller selects must pass [`Bucket::check_key`] before it uses them.
     ///
     /// # Errors
-    /// Fails if there are more than `objects_max`, if a key cannot be a file's path, or if the bucket
-    /// refuses the request or cannot be reached.
+    /// Fails if there are more than `objects_max`, or if the bucket refuses the request or cannot be
+    /// reached.
     pub fn list(&self, prefix: &str, objects_max: usize) -> Result<Vec<ListedObject>> {
         let (name, mut objects, mut token) = (self.name(prefix), Vec::new(), None::<String>);
+        let malformed = || {
+            BucketError::Invalid(format!(
+                "{name}: the endpoint's answer is not the listing of a bucket"
+            ))
+        };
         // A bucket may return short pages, but one that never advances must not keep the client waiting.
         for _ in 0..=objects_max {
-            let mut request = self.inner.list_objects_v2(self.credentials.as_ref());
-            request.with_prefix(prefix);
-            token.iter().for_each(|token| request.with_continuation_token(token));
-            let url = request.sign(OWN_LIFETIME);
-            let text = retrying(&|| true, || {
-                text_of(self.transport.call(&name, (Method::GET, url.as_str()), &[], None)?)
+            let response = self.request(prefix, Method::GET, None, |credentials| {
+                let mut request = self.inner.list_objects_v2(credentials);
+                request.with_prefix(prefix);
+                token.iter().for_each(|token| request.with_continuation_token(token));
+                self.url(request)
             })?;
-            let page = ListObjectsV2::parse_response(&text).map_err(|_| {
-                BucketError::Invalid(format!(
-                    "{name}: the endpoint's answer is not the listing of a bucket"
-                ))
-            })?;
+            let page = xml::parse_in_any_namespace(
+                response.body(),
+                "ListBucketResult",
+                ListObjectsV2::parse_response,
+            )
+            .ok_or_else(malformed)?;
             for object in page.contents.into_iter().filter(|of| !of.key.ends_with('/')) {
-                if !is_plain_key(&object.key) || !object.key.starts_with(prefix) {
-                    return Err(BucketError::Invalid(format!(
-                        "{name}: the key {:?} cannot be the path of a file, so rename or delete that object",
-                        object.key
-                    )));
+                if !object.key.starts_with(prefix) {
+                    return Err(malformed());
                 }
                 let etag = plain_etag(object.etag.as_deref().unwrap_or_default()).to_owned();
                 objects.push(ListedObject {
@@ -193,30 +196,47 @@ impl Bucket {
         )))
     }
 
+    /// Checks that a key can be the path of a file below a directory, and the path of a URL.
+    ///
+    /// # Errors
+    /// Fails if a part of the key is empty, `.` or `..`, or if it has a control character.
+    pub fn check_key(&self, key: &str) -> Result<()> {
+        is_plain_key(key).then_some(()).ok_or_else(|| {
+            BucketError::Invalid(format!(
+                "{}: the key {key:?} cannot be the path of a file, so rename or delete that object",
+                self.name("")
+            ))
+        })
+    }
+
     /// Passes a range of an object's bytes to `sink` in order.
     ///
     /// # Errors
-    /// Fails if the object has changed, if `sink` fails, or if the bucket refuses or cannot be reached.
+    /// Fails if the key is invalid, if the object has changed, if `sink` fails, or if the bucket
+    /// refuses or cannot be reached.
     pub fn read(
         &self,
         object: &ListedObject,
         range: Range<u64>,
         sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<()> {
-        let url = || {
-            Ok(self
-                .inner
-                .get_object(self.credentials.as_ref(), &object.key)
-                .sign(OWN_LIFETIME)
-                .into())
-        };
-        self.transport.read(
-            Pinned { name: &self.name(&object.key), etag: &object.etag, bytes: object.bytes },
-            &url,
-            range,
-            sink,
-            &|| true,
-        )
+        self.check_key(&object.key)?;
+        let (name, mut position) = (self.name(&object.key), range.start);
+        let pinned = Pinned { name: &name, etag: &object.etag, bytes: object.bytes };
+        loop {
+            let before = position;
+            let result = self.authorised(|credentials| {
+                let url = || Ok(self.url(self.inner.get_object(credentials, &object.key)));
+                let rest = position..range.end;
+                let mut counting =
+                    |bytes: &[u8]| sink(bytes).map(|()| position += bytes.len() as u64);
+                self.transport.read(pinned, &url, rest, &mut counting, &|| true)
+            });
+            // A long download may outlast several sessions.
+            if position == before || !result.as_ref().is_err_and(blames_credentials) {
+                return result;
+            }
+        }
     }
 
     /// Stores an object. A large one is sent in parts, each of which is repeated if it fails.
@@ -224,118 +244,62 @@ impl Bucket {
     /// # Errors
     /// Fails if the file cannot be read, or if the bucket refuses or cannot be reached.
     pub fn write(&self, key: &str, body: &UploadBody) -> Result<()> {
-        let (name, credentials) = (self.name(key), self.credentials.as_ref());
-        let send = |method: Method, url: &str, body: &UploadBody, range: Range<u64>| {
-            retrying(&|| true, || {
-                let mut reader = body
-                    .reader(range.clone())
-                    .map_err(|error| Attempt::Final(BucketError::Local(error)))?;
-                let response = self.transport.call(
-                    &name,
-                    (method.clone(), url),
-                    &[],
-                    Some((&mut *reader, range.end - range.start)),
-                )?;
-                Ok((header(&response, "etag").unwrap_or_default().to_owned(), text_of(response)?))
-            })
-        };
         if body.bytes() <= UPLOAD_PART_BYTES {
-            return send(
-                Method::PUT,
-                self.inner.put_object(credentials, key).sign(OWN_LIFETIME).as_str(),
-                body,
-                0..body.bytes(),
-            )
-            .map(drop);
+            let whole = Some((body, 0..body.bytes()));
+            let response = self.request(key, Method::PUT, whole, |credentials| {
+                self.url(self.inner.put_object(credentials, key))
+            });
+            return response.map(drop);
         }
-        let failed = || {
-            BucketError::Refused(
-                200,
-                format!("{name}: the bucket did not accept the multipart upload"),
-            )
-        };
-        let (_, text) = send(
-            Method::POST,
-            self.inner.create_multipart_upload(credentials, key).sign(OWN_LIFETIME).as_str(),
-            &UploadBody::Bytes(Vec::new()),
-            0..0,
-        )?;
-        let upload = CreateMultipartUpload::parse_response(&text).map_err(|_| failed())?;
-        let parts = (1..).zip((0..body.bytes()).step_by(UPLOAD_PART_BYTES as usize)).map(
-            |(number, start)| {
-                let url = self
-                    .inner
-                    .upload_part(credentials, key, number, upload.upload_id())
-                    .sign(OWN_LIFETIME);
-                Ok(send(
-                    Method::PUT,
-                    url.as_str(),
-                    body,
-                    start..body.bytes().min(start + UPLOAD_PART_BYTES),
-                )?
-                .0)
-            },
-        );
-        let completed = parts.collect::<Result<Vec<String>>>().and_then(|etags| {
-            let request = self.inner.complete_multipart_upload(
-                credentials,
-                key,
-                upload.upload_id(),
-                etags.iter().map(String::as_str),
-            );
-            let (url, list) =
-                (request.sign(OWN_LIFETIME), UploadBody::Bytes(request.body().into_bytes()));
-            // S3 can report a failure of this request in the body of a success.
-            (!send(Method::POST, url.as_str(), &list, 0..list.bytes())?.1.contains("<Error>"))
-                .then_some(())
-                .ok_or_else(failed)
-        });
+        let empty = UploadBody::Bytes(Vec::new());
+        let response = self.request(key, Method::POST, Some((&empty, 0..0)), |credentials| {
+            self.url(self.inner.create_multipart_upload(credentials, key))
+        })?;
+        let upload = xml::parse_in_any_namespace(
+            response.body(),
+            "InitiateMultipartUploadResult",
+            CreateMultipartUpload::parse_response,
+        )
+        .ok_or_else(|| {
+            let name = self.name(key);
+            let reason = format!("{name}: the bucket did not accept the multipart upload");
+            BucketError::Refused(200, reason)
+        })?;
+        let completed = self.write_parts(key, body, upload.upload_id());
         if completed.is_err() {
-            let url = self
-                .inner
-                .abort_multipart_upload(credentials, key, upload.upload_id())
-                .sign(OWN_LIFETIME);
-            drop(self.transport.call(&name, (Method::DELETE, url.as_str()), &[], None));
+            drop(self.authorised(|credentials| {
+                let url = self.url(self.inner.abort_multipart_upload(
+                    credentials,
+                    key,
+                    upload.upload_id(),
+                ));
+                retrying(&|| false, || {
+                    self.transport.call(&self.name(key), (Method::DELETE, url.as_str()), &[], None)
+                })
+            }));
         }
         completed
     }
 
-    /// Presigns the download of an object or, with `writes`, its upload.
-    #[must_use]
-    pub fn presign(&self, key: &str, writes: bool, lifetime: Duration) -> UrlSignature {
-        let url = match writes {
-            true => self
-                .inner
-                .put_object(self.credentials.as_ref(), key)
-                .sign_with_time(lifetime, &self.signed_at),
-            false => self
-                .inner
-                .get_object(self.credentials.as_ref(), key)
-                .sign_with_time(lifetime, &self.signed_at),
-        };
-        let (query, signature) =
-            url.query().and_then(|of| of.rsplit_once(SIGNATURE_PARAMETER)).unwrap_or_default();
-        UrlSignature { query: query.to_owned(), signature: signature.to_owned() }
-    }
-
-    /// Presigns the creation of any object below a prefix.
-    ///
-    /// # Errors
-    /// Fails if there are no credentials.
-    pub fn presign_prefix(&self, prefix: &str, lifetime: Duration) -> Result<Vec<FormField>> {
-        let missing = || {
-            BucketError::Invalid(format!(
-                "writing to {} needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE",
-                self.name(prefix)
-            ))
-        };
-        let times = [self.signed_at, self.signed_at + lifetime];
-        Ok(form::sign(
-            self.credentials.as_ref().ok_or_else(missing)?,
-            (self.inner.name(), self.inner.region()),
-            prefix,
-            times,
-        ))
+    /// Sends the parts of the multipart upload with this id, and completes it.
+    fn write_parts(&self, key: &str, body: &UploadBody, id: &str) -> Result<()> {
+        let mut etags: Vec<String> = Vec::new();
+        for (number, start) in (1..).zip((0..body.bytes()).step_by(UPLOAD_PART_BYTES as usize)) {
+            let part = Some((body, start..body.bytes().min(start + UPLOAD_PART_BYTES)));
+            let response = self.request(key, Method::PUT, part, |credentials| {
+                self.url(self.inner.upload_part(credentials, key, number, id))
+            })?;
+            etags.push(header(&response, "etag").unwrap_or_default().to_owned());
+        }
+        let listed =
+            self.inner.complete_multipart_upload(None, key, id, etags.iter().map(String::as_str));
+        let list = UploadBody::Bytes(listed.body().into_bytes());
+        let response =
+            self.request(key, Method::POST, Some((&list, 0..list.bytes())), |credentials| {
+                let etags = etags.iter().map(String::as_str);
+                self.url(self.inner.complete_multipart_upload(credentials, key, id, etags))
+            });
+        response.map(drop)
     }
 
     /// Checks that the bucket exists and knows the credentials. These need not allow a listing.
@@ -343,16 +307,89 @@ impl Bucket {
     /// # Errors
     /// Fails if the bucket denies that, or cannot be reached.
     pub fn check(&self, prefix: &str) -> Result<()> {
-        let mut request = self.inner.list_objects_v2(self.credentials.as_ref());
-        request.with_prefix(prefix);
-        request.with_max_keys(1);
-        let url = request.sign(OWN_LIFETIME);
-        match retrying(&|| true, || {
-            self.transport.call(&self.name(prefix), (Method::GET, url.as_str()), &[], None)
-        }) {
+        let response = self.request(prefix, Method::GET, None, |credentials| {
+            let mut request = self.inner.list_objects_v2(credentials);
+            request.with_prefix(prefix);
+            request.with_max_keys(1);
+            self.url(request)
+        });
+        match response {
             Err(BucketError::Refused(403, text)) if text.contains("AccessDenied") => Ok(()),
             result => result.map(drop),
         }
+    }
+
+    /// Makes a request about a key with retries, and returns the whole response. `url` signs it.
+    fn request(
+        &self,
+        key: &str,
+        method: Method,
+        body: Option<(&UploadBody, Range<u64>)>,
+        url: impl Fn(Option<&Credentials>) -> String,
+    ) -> Result<Response<String>> {
+        let name = self.name(key);
+        self.authorised(|credentials| {
+            retrying(&|| true, || {
+                let url = url(credentials);
+                let target = (method.clone(), url.as_str());
+                let Some((contents, range)) = &body else {
+                    return with_text(self.transport.call(&name, target, &[], None)?);
+                };
+                let mut reader = contents
+                    .reader(range.clone())
+                    .map_err(|error| Attempt::Final(BucketError::Local(error)))?;
+                let bytes = range.end - range.start;
+                let response = with_text(self.transport.call(
+                    &name,
+                    target,
+                    &[],
+                    Some((&mut *reader, bytes)),
+                )?)?;
+                // S3 sends its status before it has completed an upload, and a failure in the body.
+                if response.body().contains("<Error") {
+                    let code = xml::error_code(response.body());
+                    let reason =
+                        format!("{name}: the bucket could not complete the upload ({code})");
+                    return Err(Attempt::Transient(reason, Duration::ZERO));
+                }
+                Ok(response)
+            })
+        })
+    }
+
+    /// Calls `request` with the current credentials. If the bucket refuses temporary ones, it calls
+    /// `request` once more with new ones, because not every source states when they expire.
+    fn authorised<T>(
+        &self,
+        mut request: impl FnMut(Option<&Credentials>) -> Result<T>,
+    ) -> Result<T> {
+        let cache = &self.settings.credentials;
+        let session = cache.valid_at(Timestamp::now().as_second())?;
+        let result = request(session.as_ref().map(|session| &session.credentials));
+        if result.as_ref().is_err_and(blames_credentials)
+            && let Some(refused) = session.filter(Session::is_temporary)
+            && let Some(renewed) = cache.replacement_for(&refused, Timestamp::now().as_second())?
+        {
+            return request(Some(&renewed.credentials));
+        }
+        result
+    }
+
+    /// Returns the URL of a request that the client makes at once.
+    fn url<'a>(&self, action: impl S3Action<'a>) -> String {
+        self.url_at(action, (Timestamp::now(), OWN_LIFETIME))
+    }
+
+    /// Returns the URL of a request that is valid from a time on for a lifetime.
+    pub(crate) fn url_at<'a>(
+        &self,
+        mut action: impl S3Action<'a>,
+        (start, lifetime): (Timestamp, Duration),
+    ) -> String {
+        if self.settings.pays_for_requests {
+            action.query_mut().insert("x-amz-request-payer", "requester");
+        }
+        action.sign_with_time(lifetime, &start).into()
     }
 }
 
@@ -368,10 +405,16 @@ pub(crate) fn signed_url(
     }
 }
 
-fn text_of(response: Response<Body>) -> std::result::Result<String, Attempt> {
-    let mut text = String::new();
-    let read = response.into_body().into_reader().take(PAGE_BYTES_MAX).read_to_string(&mut text);
-    read.map(|_| text).map_err(|error| {
+/// Whether an error may be due to expired credentials. Only the status is considered, because the
+/// answer to a HEAD request has no body with a code.
+const fn blames_credentials(error: &BucketError) -> bool {
+    matches!(error, BucketError::Refused(400 | 401 | 403, _))
+}
+
+fn with_text(response: Response<Body>) -> std::result::Result<Response<String>, Attempt> {
+    let (head, body) = response.into_parts();
+    let text = io::read_to_string(body.into_reader().take(PAGE_BYTES_MAX)).map_err(|error| {
         Attempt::Transient(format!("the bucket's answer was interrupted: {error}"), Duration::ZERO)
-    })
+    })?;
+    Ok(Response::from_parts(head, text))
 }

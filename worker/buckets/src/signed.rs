@@ -89,6 +89,15 @@ impl SignedTransfers {
         *self.failure.write().unwrap_or_else(PoisonError::into_inner) = OnceLock::new();
     }
 
+    /// Returns the time for which the current signatures were valid when they were made, in seconds.
+    #[must_use]
+    pub fn lifetime_s(&self) -> u32 {
+        match self.signatures().wire.lifetime_s {
+            0 => self.plan.lifetime_s,
+            stated => stated,
+        }
+    }
+
     fn signatures(&self) -> Arc<Signatures> {
         Arc::clone(&self.signatures.read().unwrap_or_else(PoisonError::into_inner))
     }

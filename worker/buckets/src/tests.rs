@@ -1,4 +1,10 @@
-//! Tests of settings and of faulty buckets, which are mocks on loopback.
+//! Tests of faulty buckets, which are mocks on loopback, and the helpers of all tests.
+//!
+//! In a test build, every function that sends a request or starts a program first calls one of the
+//! assertions here. A bug that falls back to a default address therefore fails before it connects.
+
+mod requests;
+mod sources;
 
 use super::{error::Result, *};
 use matrixai_proto::v1::{
@@ -6,35 +12,76 @@ use matrixai_proto::v1::{
 };
 use proptest::prelude::*;
 use std::{
+    ffi::{OsStr, OsString},
     fs,
-    io::{BufRead as _, BufReader, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::TcpListener,
+    process::Command,
     sync::mpsc,
     thread,
 };
+use ureq::http::Uri;
 
-fn settings(variables: &[(&str, &str)]) -> Result<AwsSettings> {
-    AwsSettings::read(&|name| {
-        variables.iter().find(|(of, _)| *of == name).map(|(_, value)| (*value).to_owned())
-    })
+/// A search path without programs, so that no test finds the real AWS command line.
+const NO_PROGRAMS: &str = "/nonexistent";
+/// The number of bytes of a request's body that a mock records.
+const RECORDED_BYTES_MAX: u64 = 4 << 10;
+
+pub(crate) fn assert_loopback(url: &Uri) {
+    let host = url.host().unwrap_or_default();
+    assert!(matrixai_http::is_loopback(host), "a test must not contact {host}");
 }
 
-/// Starts a mock that gives these responses in turn. Returns its address and its requests.
+/// Asserts that a command has the variables of a test, with which it finds only the test's programs.
+pub(crate) fn assert_confined(command: &Command) {
+    let path = command.get_envs().find(|(name, _)| *name == OsStr::new("PATH"));
+    let path = path.and_then(|(_, value)| value?.to_str()).unwrap_or_default();
+    assert!(path.ends_with(NO_PROGRAMS), "a test must not search the host's programs: {path}");
+}
+
+/// Returns the variables of a test. They disable the metadata service unless `more` overrides that.
+fn variables(more: &[(&str, &str)]) -> configuration::Variables {
+    let mut all = vec![("PATH", NO_PROGRAMS), ("AWS_EC2_METADATA_DISABLED", "true")];
+    all.extend_from_slice(more);
+    let mut variables = configuration::Variables::new();
+    for (name, value) in all {
+        variables.insert(OsString::from(name), OsString::from(value));
+    }
+    variables
+}
+
+fn settings(more: &[(&str, &str)]) -> Result<AwsSettings> {
+    AwsSettings::read(variables(more))
+}
+
+/// Starts a mock that gives these responses in turn. Returns its address and its requests, each with
+/// the beginning of its body.
 fn mock(responses: Vec<String>) -> (String, mpsc::Receiver<String>) {
     let (listener, (seen, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
         for response in responses {
             let mut stream = listener.accept().unwrap().0;
-            let head = BufReader::new(&stream)
-                .lines()
-                .map(|line| line.unwrap())
-                .take_while(|line| !line.is_empty());
-            seen.send(head.collect::<Vec<_>>().join("\n")).ok();
+            seen.send(read_request(&mut stream)).ok();
             stream.write_all(response.as_bytes()).unwrap();
         }
     });
     (address, requests)
+}
+
+fn read_request(stream: impl io::Read) -> String {
+    let mut reader = BufReader::new(stream);
+    let lines = (&mut reader).lines().map_while(io::Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let bytes = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let mut body = reader.take(bytes.unwrap_or(0));
+    let beginning = io::read_to_string((&mut body).take(RECORDED_BYTES_MAX)).unwrap();
+    io::copy(&mut body, &mut io::sink()).unwrap();
+    format!("{}\n\n{beginning}", head.join("\n"))
+}
+
+fn answer(status: u16, body: &str) -> String {
+    response(status, "", body.len(), body)
 }
 
 fn response(status: u16, headers: &str, length: usize, body: &str) -> String {
@@ -124,7 +171,7 @@ fn a_url_reaches_no_private_address_directly_or_by_a_redirect() {
 }
 
 #[test]
-fn a_listing_follows_its_pages_and_refuses_keys_that_leave_the_directory() {
+fn a_listing_follows_its_pages() {
     let page = |keys: &[&str], next: &str| {
         let objects: String = keys
             .iter()
@@ -146,45 +193,16 @@ fn a_listing_follows_its_pages_and_refuses_keys_that_leave_the_directory() {
     );
     assert!(list(pages(), 1).is_err());
     assert!(list(vec![page(&[], "1"), page(&[], "1")], 9).is_err());
-    assert!(list(vec![page(&["d/../../x"], "")], 9).unwrap_err().to_string().contains("d/../../x"));
-}
-
-#[test]
-fn variables_override_the_profile_which_may_run_a_program() {
-    let home = tempfile::tempdir().unwrap();
-    fs::create_dir(home.path().join(".aws")).unwrap();
-    let config = "[default]\nregion = eu-west-1\n[profile  r2]\nservices = mine\n# a comment\n\
-                  credential_process = echo '{\"AccessKeyId\":\"P\",\"SecretAccessKey\":\"s\",\"SessionToken\":\"t\"}'\n\
-                  [services mine]\ns3 =\n  endpoint_url = https://r2.test\n";
-    fs::write(home.path().join(".aws/config"), config).unwrap();
-    fs::write(
-        home.path().join(".aws/credentials"),
-        "[default]\r\naws_access_key_id=D\r\naws_secret_access_key=s=\r\n",
-    )
-    .unwrap();
-    let read = |more: &[(&str, &str)]| {
-        let found = settings(&[&[("HOME", home.path().to_str().unwrap())], more].concat()).ok()?;
-        Some(format!("{} {:?} {:?}", found.credentials?.key(), found.region, found.endpoint))
-    };
-    assert_eq!(read(&[]).unwrap(), r#"D Some("eu-west-1") None"#);
-    assert_eq!(read(&[("AWS_PROFILE", "r2")]).unwrap(), r#"P None Some("https://r2.test")"#);
-    assert_eq!(
-        read(&[("AWS_ACCESS_KEY_ID", "V"), ("AWS_SECRET_ACCESS_KEY", "s"), ("AWS_REGION", "x")])
-            .unwrap(),
-        r#"V Some("x") None"#
-    );
-    assert_eq!(
-        [read(&[("AWS_PROFILE", "none")]), read(&[("AWS_ACCESS_KEY_ID", "V")])],
-        [None, None]
-    );
+    assert!(list(vec![page(&["other/x"], "")], 9).is_err());
 }
 
 proptest! {
     #[test]
     fn an_accepted_location_addresses_its_own_key(key in "[a./+% ?#\\\\äe2-]{0,12}", text in "[\\[\\]a =\n#]{0,40}") {
-        credentials::section(&text, "a");
+        configuration::section(&text, "a");
         if let Ok(location) = format!("s3://b/{key}").parse::<S3Location>() {
-            let bucket = Bucket::open(&settings(&[("AWS_ENDPOINT_URL", "http://127.0.0.1:1")]).unwrap(), "b").unwrap();
+            let variables = [("AWS_ENDPOINT_URL", "http://127.0.0.1:1"), ("AWS_ACCESS_KEY_ID", "K"), ("AWS_SECRET_ACCESS_KEY", "s")];
+            let bucket = Bucket::open(&settings(&variables).unwrap(), "b").unwrap();
             let url = bucket.object(&location.key).url;
             prop_assert_eq!(url.strip_prefix("http://127.0.0.1:1/b/").map(|path| path.matches('/').count()), Some(key.matches('/').count()));
             prop_assert!(!url.contains(['?', '#', ' ', '+']));

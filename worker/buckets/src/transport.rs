@@ -1,7 +1,9 @@
 //! HTTP requests to presigned URLs, with retries and resumption.
 
-use crate::{BucketError, error::Result};
-use matrixai_http::{Network, guarded_agent, header, retry_after};
+use crate::{BucketError, error::Result, xml};
+use matrixai_http::{
+    Network, endpoint, guarded_agent, header, retry_after, user_agent, user_agent_trusting,
+};
 use std::{
     fs::File,
     io::{self, Read, Seek as _},
@@ -15,7 +17,7 @@ use std::{
 };
 use ureq::{
     Agent, Body, SendBody,
-    http::{Method, Request, Response},
+    http::{Method, Request, Response, Uri},
 };
 
 /// The number of consecutive failures without progress that ends a transfer, after about a minute.
@@ -24,6 +26,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(15);
 const BUFFER_BYTES: usize = 256 << 10;
 const ERROR_BYTES_MAX: u64 = 16 << 10;
+const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 const THREADS_MAX: usize = 16;
 
 /// A function that tells a transfer whether to go on.
@@ -31,7 +34,11 @@ pub(crate) type Proceed<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// An HTTP client for buckets. Cloning it shares its connections.
 #[derive(Debug, Clone)]
-pub struct Transport(pub(crate) Agent);
+pub struct Transport {
+    pub(crate) agent: Agent,
+    /// Whether the URLs are those of a job. An error then has another remedy than for a user's own.
+    serves_job: bool,
+}
 
 /// The contents of an object to upload.
 #[derive(Debug)]
@@ -115,7 +122,42 @@ impl Transport {
     /// networks and the `endpoints`, each of which is `host:port`.
     #[must_use]
     pub fn guarded(open: &[Network], endpoints: &[String]) -> Self {
-        Self(guarded_agent(open, endpoints.iter().filter_map(|of| parse_endpoint(of)).collect()))
+        let exempt = endpoints.iter().filter_map(|of| parse_endpoint(of)).collect();
+        Self { agent: guarded_agent(open, exempt), serves_job: true }
+    }
+
+    /// Returns a client for a user's own requests to the host of `url`. The certificate authorities
+    /// in the file `ca_bundle` replace those of the system.
+    pub(crate) fn for_user(url: &Uri, ca_bundle: Option<&str>) -> Result<Self> {
+        let agent = match ca_bundle.filter(|_| url.scheme_str() == Some("https")) {
+            Some(path) => {
+                let mut pem = Vec::new();
+                File::open(path)
+                    .and_then(|file| file.take(CA_BUNDLE_BYTES_MAX).read_to_end(&mut pem))
+                    .map_err(|error| {
+                        BucketError::Invalid(format!(
+                            "the CA bundle {path} cannot be read: {error}; check AWS_CA_BUNDLE and the profile's ca_bundle"
+                        ))
+                    })?;
+                user_agent_trusting(url, &pem)
+            }
+            None => user_agent(url),
+        };
+        let agent = agent.map_err(|error| BucketError::Invalid(error.to_string()))?;
+        Ok(Self { agent, serves_job: false })
+    }
+
+    /// Returns a client for a link-local service of this host, which a proxy could not reach.
+    pub(crate) fn direct(url: &Uri) -> Self {
+        Self { agent: guarded_agent(&[], vec![endpoint(url)]), serves_job: false }
+    }
+
+    /// Makes a HEAD request, and returns a header of the response, whatever its status.
+    pub(crate) fn header_at(&self, url: &Uri, name: &str) -> Option<String> {
+        #[cfg(test)]
+        crate::tests::assert_loopback(url);
+        let response = self.agent.head(url).call().ok()?;
+        header(&response, name).map(str::to_owned)
     }
 
     /// Makes one request about the object `name`, and returns the response if it is a success.
@@ -138,14 +180,16 @@ impl Transport {
         let request = request.map_err(|_| {
             Attempt::Final(BucketError::Invalid(format!("{name} has an invalid URL")))
         })?;
+        #[cfg(test)]
+        crate::tests::assert_loopback(request.uri());
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let response = match body {
-            Some((reader, _)) => self.0.run(request.map(|()| SendBody::from_reader(reader))),
-            None => self.0.run(request),
+            Some((reader, _)) => self.agent.run(request.map(|()| SendBody::from_reader(reader))),
+            None => self.agent.run(request),
         };
         match response {
             Ok(response) if response.status().is_success() => Ok(response),
-            Ok(response) => Err(refusal(name, response)),
+            Ok(response) => Err(refusal(name, response, self.serves_job)),
             Err(ureq::Error::Io(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                 Err(Attempt::Final(BucketError::Unreachable(format!(
                     "{host} is in a private network, which jobs cannot reach unless the machine's owner lists it in the worker's setting `buckets.endpoints`"
@@ -278,21 +322,27 @@ pub(crate) fn changed(name: &str) -> BucketError {
 }
 
 /// Describes an error response. Only its code is quoted, because the rest may contain the signature.
-fn refusal(name: &str, response: Response<Body>) -> Attempt {
+fn refusal(name: &str, response: Response<Body>, serves_job: bool) -> Attempt {
     let status = response.status().as_u16();
     let wait = retry_after(response.headers(), SystemTime::now()).unwrap_or_default();
     let mut text = String::new();
     drop(response.into_body().into_reader().take(ERROR_BYTES_MAX).read_to_string(&mut text));
-    let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
-    let code: String = code.chars().take_while(char::is_ascii_alphanumeric).take(64).collect();
+    let code = xml::error_code(&text);
+    let has_expired = code == "ExpiredToken" || text.contains("expired");
     let described =
         format!("{name}: the bucket answers with status {status} {code}").trim_end().to_owned();
     let hint = match status {
         408 | 429 | 500 | 502..=504 => return Attempt::Transient(described, wait),
         400 if code == "RequestTimeout" => return Attempt::Transient(described, wait),
         412 | 416 => return Attempt::Final(changed(name)),
-        _ if text.contains("expired") => {
+        _ if has_expired && serves_job => {
             "; the URL or the credentials have expired, and `job renew-urls` or `job retry` signs new URLs"
+        }
+        _ if has_expired => {
+            "; the credentials have expired: sign in again, or export new credentials"
+        }
+        403 if code == "AccessDenied" => {
+            "; check the credentials and their permissions, or set AWS_REQUEST_PAYER=requester if the bucket charges its requesters"
         }
         301 | 307 => "; check the bucket's region in AWS_REGION",
         400 | 401 | 403 => "; check the credentials, their permissions, the region and the clock",

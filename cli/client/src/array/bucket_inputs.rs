@@ -2,8 +2,8 @@
 
 use super::ArraySpec;
 use crate::{
-    Error, Observer, Result, TransferDirection,
-    buckets::{self, LIFETIME_S_MAX, NamedObjects, OBJECTS_MAX, is_bucket_url},
+    Error, Notice, Observer, Result, TransferDirection,
+    buckets::{self, LIFETIME_S_MAX, LIFETIME_S_MIN, NamedObjects, OBJECTS_MAX, is_bucket_url},
     transfer::packing::{Source, UploadEntry},
 };
 use matrixai_buckets::{
@@ -15,8 +15,6 @@ use std::sync::OnceLock;
 
 /// The most outputs that get a presigned PUT request. The others use the form.
 const KNOWN_OUTPUTS_MAX: u64 = 10_000;
-/// The shortest lifetime of URLs, in seconds.
-const LIFETIME_S_MIN: u32 = 10;
 /// The default lifetime of URLs that temporary credentials sign, in seconds. Sessions often last an hour.
 const TEMPORARY_LIFETIME_S: u32 = 3_600;
 
@@ -69,11 +67,12 @@ pub(super) fn transfers(
     (tasks, outputs): (u64, &[String]),
     observer: &dyn Observer,
 ) -> Result<Option<v1::BucketTransfers>> {
-    let output =
-        spec.upload_to.as_deref().map(|url| output(spec, url, tasks, outputs)).transpose()?;
+    let upload_to = spec.upload_to.as_deref();
+    let output = upload_to.map(|url| output(spec, url, (tasks, outputs), observer)).transpose()?;
     let mut inputs = Vec::new();
     for named in find(spec).take(if spec.wasm.is_some() { 0 } else { usize::MAX }) {
         let named = named?;
+        named.check_keys()?;
         let hashes = if spec.asks_for_reruns() {
             part_hashes(&named, observer)?
         } else {
@@ -108,7 +107,12 @@ pub(super) fn transfers(
     Ok(Some(v1::BucketTransfers { inputs, output, lifetime_s, ..Default::default() }))
 }
 
-fn output(spec: &ArraySpec, url: &str, tasks: u64, outputs: &[String]) -> Result<v1::BucketOutput> {
+fn output(
+    spec: &ArraySpec,
+    url: &str,
+    (tasks, outputs): (u64, &[String]),
+    observer: &dyn Observer,
+) -> Result<v1::BucketOutput> {
     if outputs.is_empty() {
         return Err(Error::usage(
             "--upload-to needs the outputs that go there: name them with --keep",
@@ -116,9 +120,12 @@ fn output(spec: &ArraySpec, url: &str, tasks: u64, outputs: &[String]) -> Result
     }
     let location: S3Location = url.parse()?;
     let (bucket, prefix) = (buckets::open(&location.bucket)?, location.prefix());
-    bucket
-        .presign_prefix(&prefix, std::time::Duration::ZERO)
-        .and_then(|_| bucket.check(&prefix))?;
+    let accepts_forms = bucket.accepts_forms(&prefix)?;
+    bucket.check(&prefix)?;
+    // The outputs of a verified job pass through the coordinators on every server.
+    if !accepts_forms && !spec.asks_for_reruns() {
+        observer.notice(Notice::NoFormUploads { url: location.to_string() });
+    }
     let mut output = v1::BucketOutput {
         prefix: Some(bucket.prefix(&prefix)),
         known: Vec::new(),

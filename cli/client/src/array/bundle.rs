@@ -92,9 +92,11 @@ pub(super) async fn upload(
     files.folders.extend(pending.adds_tmp.then(|| TEMPORARY_DIRECTORY.to_owned()));
     let mut bundle = v1::Bundle { files: Some(files), secrets, ..pending.bundle.clone() };
     if let Some(transfers) = &mut bundle.buckets {
-        transfers.expires_s = crate::buckets::now_s() + u64::from(transfers.lifetime_s);
-        transfers.signatures =
-            client.store_signatures(signer, (custody, cipher), transfers).await?.into();
+        let signed_s = crate::buckets::now_s();
+        let (signatures, lifetime_s) =
+            client.store_signatures(signer, (custody, cipher), transfers).await?;
+        transfers.expires_s = signed_s + u64::from(lifetime_s);
+        transfers.signatures = signatures.into();
     }
     let image = bundle.container.as_mut().and_then(|container| container.image.as_mut());
     for (layer, parts) in image.into_iter().flat_map(|image| &mut image.layers).zip(layers) {

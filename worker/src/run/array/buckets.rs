@@ -123,25 +123,29 @@ impl BucketAccess {
         &self,
         work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let interval = Duration::from_secs(
-            (self.transfers.plan().lifetime_s / 8).clamp(REFRESH_S[0], REFRESH_S[1]).into(),
-        );
-        self.refresh(interval).await?;
+        self.refresh().await?;
         let alive = Arc::new(());
         let wanted = Arc::downgrade(&alive);
         let mut working = std::pin::pin!(blocking(move || work(&|| wanted.strong_count() > 0)));
         loop {
             tokio::select! {
                 result = &mut working => return Ok(result),
-                () = sleep(interval) => self.refresh(interval).await?,
+                () = sleep(self.refresh_interval()) => self.refresh().await?,
             }
         }
     }
 
-    /// Loads the newest signatures, unless that was done within `interval`.
-    async fn refresh(&self, interval: Duration) -> Result<(), Failure> {
+    /// Returns the time between two questions for renewed signatures. It follows the current ones,
+    /// which expire early if the credentials that signed them do.
+    fn refresh_interval(&self) -> Duration {
+        let seconds = (self.transfers.lifetime_s() / 8).clamp(REFRESH_S[0], REFRESH_S[1]);
+        Duration::from_secs(seconds.into())
+    }
+
+    /// Loads the newest signatures, unless that was done within the refresh interval.
+    async fn refresh(&self) -> Result<(), Failure> {
         let mut current = self.current.lock().await;
-        if current.is_some_and(|(_, at)| at.elapsed() < interval) {
+        if current.is_some_and(|(_, at)| at.elapsed() < self.refresh_interval()) {
             return Ok(());
         }
         let unreadable =
