@@ -6,6 +6,7 @@ use crate::{
     jinja,
     json::Json,
     records::ChatMessage,
+    version::FrontendVersion,
 };
 use chrono::NaiveDateTime;
 use minijinja::{Environment, Error, ErrorKind, Value, syntax::SyntaxConfig};
@@ -50,6 +51,7 @@ impl ChatTemplate {
         tool_source: Option<&str>,
         special_tokens: &[(&str, &str)],
         now: NaiveDateTime,
+        version: FrontendVersion,
     ) -> Result<Self> {
         let mut environment = Environment::new();
         environment.set_syntax(
@@ -67,6 +69,10 @@ impl ChatTemplate {
         });
         environment.add_function("strftime_now", move |format: &str| jinja::strftime(now, format));
         environment.add_filter("tojson", jinja::tojson);
+        if version >= FrontendVersion::V3 {
+            // Python cannot iterate over `None`, and Qwen3-Coder's template tests its tools so.
+            environment.add_test("iterable", is_iterable);
+        }
         environment.add_global("documents", ());
         for (name, token) in special_tokens {
             environment.add_global((*name).to_owned(), *token);
@@ -160,6 +166,10 @@ fn compile(environment: &mut Environment<'static>, name: &'static str, source: &
         }
     }
     environment.add_template_owned(name, source).map_err(failed)
+}
+
+fn is_iterable(value: &Value) -> bool {
+    !value.is_none() && value.try_iter().is_ok()
 }
 
 /// Converts a message into a Jinja value. Absent fields have no key, because templates test for

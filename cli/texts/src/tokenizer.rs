@@ -173,6 +173,7 @@ impl ModelTokenizer {
             self.tool_template.as_deref(),
             &extra.chain(standard).collect::<Vec<_>>(),
             self.now,
+            self.version,
         )
     }
 

@@ -1,9 +1,13 @@
 //! The formats in which models write tool calls, and a parser that separates the calls from the
 //! rest of an answer while it is generated.
 
+pub mod elements;
+
+use self::elements::{FUNCTION_CLOSE, FUNCTION_OPEN, read_parameters};
 use crate::version::FrontendVersion;
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
+use std::{collections::BTreeMap, sync::Arc};
 
 const HERMES_OPEN: &str = "<tool_call>";
 const HERMES_CLOSE: &str = "</tool_call>";
@@ -11,7 +15,6 @@ const MISTRAL_OPEN: &str = "[TOOL_CALLS]";
 /// The markers before the arguments and before the id of a call in [`CallSyntax::Marked`].
 pub const MISTRAL_ARGUMENTS: &str = "[ARGS]";
 pub const MISTRAL_CALL_ID: &str = "[CALL_ID]";
-const OPENERS: [&str; 2] = [HERMES_OPEN, MISTRAL_OPEN];
 
 /// The markers of tool calls. Some tokenizers declare them as special tokens, which decoding skips,
 /// but [`ToolCallParser`] must see them. Rented machines use this list for grammars and stop
@@ -26,6 +29,9 @@ pub enum CallSyntax {
     Object { arguments_key: &'static str },
     /// The form `name[ARGS]{...}`, in which `[CALL_ID]` and an id may follow the name.
     Marked,
+    /// A `<function=name>` element with a `<parameter=name>` element for each argument, or with all
+    /// arguments as one JSON object.
+    Elements,
 }
 
 /// The text around the calls of an answer.
@@ -57,6 +63,8 @@ impl CallFormat {
     /// The format that a model is asked to use if its template has none. It has a single call,
     /// because such a model would repeat its call rather than end the answer.
     pub const FALLBACK: Self = Self { separator: None, ..Self::HERMES };
+    /// The format of Qwen3-Coder.
+    pub const QWEN_CODER: Self = Self { syntax: CallSyntax::Elements, ..Self::HERMES };
     /// The format of Llama 3, in which the whole answer is one JSON object.
     pub const LLAMA: Self = Self {
         trigger: "{\"name\":",
@@ -93,6 +101,11 @@ impl CallFormat {
             Some(if is_marked { Self::MISTRAL_MARKED } else { Self::MISTRAL })
         } else if rendered.contains(HERMES_OPEN) && writes(&Self::HERMES) {
             Some(Self::HERMES)
+        } else if version >= FrontendVersion::V3
+            && rendered.contains(HERMES_OPEN)
+            && writes(&Self::QWEN_CODER)
+        {
+            Some(Self::QWEN_CODER)
         } else {
             Some(Self::LLAMA).filter(writes)
         }
@@ -104,9 +117,10 @@ impl CallFormat {
     pub fn head(&self, name: &str) -> String {
         match self.syntax {
             CallSyntax::Object { arguments_key } => {
-                format!("{{\"name\": {}, \"{arguments_key}\":", serde_json::Value::from(name))
+                format!("{{\"name\": {}, \"{arguments_key}\":", Value::from(name))
             }
             CallSyntax::Marked => name.to_owned(),
+            CallSyntax::Elements => format!("{FUNCTION_OPEN}{name}>\n"),
         }
     }
 
@@ -116,6 +130,7 @@ impl CallFormat {
         match self.syntax {
             CallSyntax::Object { .. } => "{\"name\":",
             CallSyntax::Marked => "",
+            CallSyntax::Elements => FUNCTION_OPEN,
         }
     }
 }
@@ -135,6 +150,7 @@ pub struct ToolCall {
 #[derive(Clone, Debug)]
 pub struct ToolCallParser {
     names: Vec<String>,
+    schemas: Arc<BTreeMap<String, Value>>,
     version: FrontendVersion,
     pending: String,
     has_content: bool,
@@ -144,8 +160,16 @@ pub struct ToolCallParser {
 impl ToolCallParser {
     /// Creates a parser for calls of the functions with these names.
     #[must_use]
-    pub const fn new(names: Vec<String>, version: FrontendVersion) -> Self {
-        Self { names, version, pending: String::new(), has_content: false, is_in_calls: false }
+    pub fn new(names: Vec<String>, version: FrontendVersion) -> Self {
+        let (schemas, pending) = (Arc::default(), String::new());
+        Self { names, schemas, version, pending, has_content: false, is_in_calls: false }
+    }
+
+    /// Sets the JSON schemas of the functions' arguments, by the functions' names. They decide the
+    /// types of the values in [`CallSyntax::Elements`].
+    #[must_use]
+    pub fn with_schemas(self, schemas: BTreeMap<String, Value>) -> Self {
+        Self { schemas: Arc::new(schemas), ..self }
     }
 
     /// Appends text, and returns the text that is now known to be content.
@@ -155,10 +179,10 @@ impl ToolCallParser {
         if self.is_in_calls {
             return String::new();
         }
-        let opener = find_opener(&self.pending);
+        let opener = self.find_opener(&self.pending);
         self.is_in_calls = opener.is_some();
         let end = opener.unwrap_or_else(|| {
-            let partial = OPENERS.iter().map(|opener| overlap(&self.pending, opener)).max();
+            let partial = self.openers().iter().map(|opener| overlap(&self.pending, opener)).max();
             self.pending.len() - partial.unwrap_or(0)
         });
         // White space before a call is not content.
@@ -180,7 +204,7 @@ impl ToolCallParser {
                 rest = if HERMES_CLOSE.starts_with(rest) { "" } else { rest };
             } else {
                 let from = first.len_utf8();
-                let end = find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);
+                let end = self.find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);
                 content.push_str(&rest[..end]);
                 rest = &rest[end..];
             }
@@ -196,13 +220,17 @@ impl ToolCallParser {
             #[serde(borrow, alias = "parameters")]
             arguments: Option<&'a RawValue>,
         }
-        let is_marked = find_opener(text.trim_start()) == Some(0);
+        let is_marked = self.find_opener(text.trim_start()) == Some(0);
         let text = skip(text, &[HERMES_OPEN, MISTRAL_OPEN, "["]);
         let (name, arguments, rest) = if text.starts_with('{') {
             let (call, rest) = read_json::<Written<'_>>(text)?;
             // Without a marker, an object with only a name is more likely to be an ordinary answer.
             let arguments = call.arguments.map(RawValue::get).or(is_marked.then_some("{}"))?;
             (call.name, arguments, rest)
+        } else if self.version >= FrontendVersion::V3
+            && let Some(element) = text.strip_prefix(FUNCTION_OPEN)
+        {
+            return self.read_function_element(element);
         } else {
             let (mut name, text) = text.split_once(MISTRAL_ARGUMENTS)?;
             // The model's id is dropped, because a response has unique ids of its own.
@@ -222,6 +250,33 @@ impl ToolCallParser {
             .is_ok_and(|value| value.get().starts_with('{'));
         (is_object && self.names.contains(&name)).then_some((ToolCall { name, arguments }, rest))
     }
+
+    /// Reads a call in [`CallSyntax::Elements`], from the function's name onwards.
+    fn read_function_element<'a>(&self, text: &'a str) -> Option<(ToolCall, &'a str)> {
+        let (name, content) = text.split_once('>')?;
+        let name = self.names.iter().find(|known| known.as_str() == name)?.clone();
+        let (arguments, rest) = if content.trim_start().starts_with('{') {
+            let (arguments, rest) = read_json::<&RawValue>(content)?;
+            (arguments.get().to_owned(), rest)
+        } else {
+            read_parameters(content, self.schemas.get(&name).unwrap_or(&Value::Null))?
+        };
+        Some((ToolCall { name, arguments }, rest.trim_start().strip_prefix(FUNCTION_CLOSE)?))
+    }
+
+    /// Returns the texts with which a call begins. Qwen3-Coder often omits its `<tool_call>`.
+    fn openers(&self) -> &'static [&'static str] {
+        if self.version >= FrontendVersion::V3 {
+            &[HERMES_OPEN, MISTRAL_OPEN, FUNCTION_OPEN]
+        } else {
+            &[HERMES_OPEN, MISTRAL_OPEN]
+        }
+    }
+
+    fn find_opener(&self, text: &str) -> Option<usize> {
+        let opens = |rest: &str| self.openers().iter().any(|opener| rest.starts_with(*opener));
+        text.match_indices(['<', '[']).map(|(offset, _)| offset).find(|at| opens(&text[*at..]))
+    }
 }
 
 /// Returns the length in bytes of the longest proper prefix of `pattern` with which `text` ends.
@@ -229,11 +284,6 @@ impl ToolCallParser {
 pub fn overlap(text: &str, pattern: &str) -> usize {
     let mut lengths = pattern.char_indices().rev().map(|(length, _)| length);
     lengths.find(|length| text.ends_with(&pattern[..*length])).unwrap_or(0)
-}
-
-fn find_opener(text: &str) -> Option<usize> {
-    let mut candidates = text.match_indices(['<', '[']).map(|(offset, _)| offset);
-    candidates.find(|offset| OPENERS.iter().any(|opener| text[*offset..].starts_with(opener)))
 }
 
 /// Skips white space and any of `marks` at the start of `text`.

@@ -11,16 +11,19 @@ pub enum FrontendVersion {
     V1 = 1,
     /// This version adds the `tool_use` template, Mistral's newer tool calls, special tokens in stop
     /// sequences, reasoning, parameters with neutral values, and further forms of schemas and batch lines.
-    #[default]
     V2 = 2,
+    /// This version adds Qwen3-Coder's template and tool calls, longer names of tools, and notes in
+    /// place of images in a tool's result. It drops Claude Code's attribution line.
+    #[default]
+    V3 = 3,
 }
 
 impl FrontendVersion {
-    pub const CURRENT: Self = Self::V2;
+    pub const CURRENT: Self = Self::V3;
 
     /// Returns the version with this number, or `None` if this build does not know it.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
-        [Self::V1, Self::V2].into_iter().find(|version| *version as u32 == number)
+        [Self::V1, Self::V2, Self::V3].into_iter().find(|version| *version as u32 == number)
     }
 }

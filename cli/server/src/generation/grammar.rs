@@ -4,7 +4,10 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     generation::reasoning_gate::ReasoningGate,
-    request::{schema::Schema, tools::ToolUse},
+    request::{
+        schema::{Schema, elements::TEXT_RULE},
+        tools::ToolUse,
+    },
 };
 use llguidance::{
     Matcher, ParserFactory, TokenParser,
@@ -16,7 +19,7 @@ use matrixai_proto::v1;
 use matrixai_texts::{
     reasoning::ReasoningPhase,
     tokenizer::ModelTokenizer,
-    tool_calls::{CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID},
+    tool_calls::{CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID, elements::FUNCTION_CLOSE},
 };
 use serde_json::Value;
 use std::{fmt::Display, sync::Arc, thread};
@@ -139,6 +142,9 @@ fn call_rules(
             special.map_or_else(|| literal(MISTRAL_CALL_ID), |(id, _)| format!("<[{id}]>"));
         rules.push_str(&format!("call_id: {marker} /[0-9A-Za-z]{{1,{CALL_ID_CHARS_MAX}}}/\n"));
     }
+    if format.syntax == CallSyntax::Elements {
+        rules.push_str(TEXT_RULE);
+    }
     let mut calls = Vec::new();
     for (index, function) in tools.callable.iter().enumerate() {
         let head = format.head(&function.name);
@@ -150,8 +156,16 @@ fn call_rules(
                 let (name, marker) = (literal(&head), literal(MISTRAL_ARGUMENTS));
                 format!("{name} call_id? {marker} arguments_{index}")
             }
+            CallSyntax::Elements => {
+                format!("{} arguments_{index} {}", literal(&head), literal(FUNCTION_CLOSE))
+            }
         });
-        let schema = function.parameters.to_lark(!function.is_strict)?;
+        let (parameters, is_lenient) = (&function.parameters, !function.is_strict);
+        let mut schema = parameters.to_lark(is_lenient)?;
+        if format.syntax == CallSyntax::Elements {
+            let as_object = format!("{schema} {}", literal("\n"));
+            schema = parameters.to_elements(is_lenient)?.unwrap_or(as_object);
+        }
         rules.push_str(&format!("arguments_{index}: {schema}\n"));
     }
     Ok(format!("{rules}call: {}\n", calls.join(" | ")))

@@ -4,6 +4,7 @@
 //! checked here for the values on which llguidance's compiler overflows or fails to format an
 //! error, and for the shapes on which it needs unbounded time or memory.
 
+pub(crate) mod elements;
 mod unions;
 
 use crate::{
@@ -91,6 +92,10 @@ impl Schema {
             root["additionalProperties"] = json!(false);
         }
         Ok(Self { path, root, version })
+    }
+
+    pub(crate) fn into_json(self) -> Value {
+        self.root
     }
 
     /// Returns the schema as a Lark expression for llguidance. A lenient schema skips the keywords
