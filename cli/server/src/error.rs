@@ -33,6 +33,8 @@ pub struct ApiError {
     pub(crate) param: Option<String>,
     /// The number of seconds after which the same request may succeed, if the cause is temporary.
     pub(crate) retry_after_s: Option<u32>,
+    /// The number of tokens of a prompt that is too long, and the most that it may have.
+    pub(crate) prompt_size: Option<(usize, usize)>,
 }
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
@@ -40,7 +42,8 @@ pub(crate) type ApiResult<T> = Result<T, ApiError>;
 impl ApiError {
     /// Creates an error with an HTTP status and a code, which names no parameter.
     pub fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into(), param: None, retry_after_s: None }
+        let message = message.into();
+        Self { status, code, message, param: None, retry_after_s: None, prompt_size: None }
     }
 
     /// Marks the error as temporary. The client is told when to retry, and a gateway's batches wait.
@@ -71,6 +74,10 @@ impl ApiError {
     pub(crate) fn context_exceeded(param: &str, context: usize, excess: impl Display) -> Self {
         let message = format!("This model's maximum context length is {context} tokens, {excess}.");
         Self::of_param("context_length_exceeded", param, message)
+    }
+
+    pub(crate) fn with_prompt_size(self, tokens: usize, tokens_max: usize) -> Self {
+        Self { prompt_size: Some((tokens, tokens_max)), ..self }
     }
 
     /// Replaces the name of a parameter with the one that it has in another API.
@@ -119,6 +126,13 @@ impl ApiError {
             _ => "invalid_request_error",
         };
         let Self { message, param, code, .. } = self;
+        // Claude Code recognises a full context by these words, and reads the two numbers.
+        let message = match self.prompt_size {
+            Some((tokens, tokens_max)) => {
+                format!("prompt is too long: {tokens} tokens > {tokens_max} maximum. {message}")
+            }
+            None => message.clone(),
+        };
         let mut error = json!({ "type": kind, "message": message, "param": param, "code": code });
         if param.as_deref() == Some("thread") {
             // With this detail, Anthropic's tool runner sends the whole conversation instead.

@@ -26,7 +26,12 @@ pub(crate) const MESSAGES_MAX: usize = 2048;
 pub(crate) const CONTENT_PARTS_MAX: usize = 1024;
 /// The maximum number of tools in a request, and of tool calls in a message.
 pub(crate) const TOOLS_MAX: usize = 128;
-pub(crate) const TOOL_NAME_BYTES_MAX: usize = 64;
+/// The maximum number of functions in the Responses and Messages APIs, to which an agent sends the
+/// tools of all its MCP servers.
+pub(crate) const AGENT_TOOLS_MAX: usize = 1024;
+pub(crate) const TOOL_NAME_BYTES_MAX: usize = 128;
+/// The same limit before version 3 of the front end.
+pub(crate) const FORMER_TOOL_NAME_BYTES_MAX: usize = 64;
 /// The maximum size of one JSON schema, without white space.
 pub(crate) const SCHEMA_BYTES_MAX: usize = 128 << 10;
 /// The maximum nesting depth of lists and objects in a JSON schema.

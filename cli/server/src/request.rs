@@ -2,6 +2,7 @@
 //! refused by name, unless its value changes nothing.
 
 pub(crate) mod batch;
+mod builtin_tools;
 pub(crate) mod chat;
 pub(crate) mod completion;
 pub(crate) mod embedding;
@@ -12,6 +13,8 @@ pub(crate) mod messages_api;
 mod neutral;
 pub(crate) mod options;
 pub(crate) mod responses_api;
+pub(crate) mod responses_tools;
 pub(crate) mod schema;
+mod tool_output;
 pub(crate) mod tools;
 pub(crate) mod upload;

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod admission;
+mod agents;
 mod batches;
+mod call_elements;
 mod constraints;
 mod endpoints;
 mod files;

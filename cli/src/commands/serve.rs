@@ -82,6 +82,14 @@ pub(super) fn serve(
     let kv_cache = kv_cache.unwrap_or_default();
     page.extend(context.map(|context| line("Context", &format!("{context} tokens{kv_cache}"))));
     page.push(line("API key", if args.api_key.is_some() { "required" } else { "not required" }));
+    // Agents assume a far longer context for a model that they do not know.
+    page.extend(context.map(|context| {
+        let text = format!(
+            "need model_context_window = {context} (Codex CLI) or \
+             CLAUDE_CODE_MAX_CONTEXT_TOKENS={context} (Claude Code); see docs/reference/agent-apis.md"
+        );
+        line("Agents", &text)
+    }));
 
     let start = || {
         matrixai_server::serve(listener, models, settings).inspect(|_| {

@@ -27,7 +27,10 @@ use matrixai_texts::{
     tokenizer::ModelTokenizer,
     tool_calls::ToolCallParser,
 };
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 /// The default of `max_tokens` for text completions in the OpenAI API.
 const COMPLETION_TOKENS_DEFAULT: usize = 16;
@@ -106,9 +109,19 @@ impl Frontend {
         let ids = self.encode("messages", &(prompt.text + prefill))?;
         self.check_prompt("messages", &ids, &options)?;
 
-        let names: Vec<String> = tools.callable.into_iter().map(|function| function.name).collect();
+        let mut schemas = BTreeMap::new();
+        for function in tools.callable {
+            schemas.insert(function.name, function.parameters.into_json());
+        }
+        for (alias, name) in tools.aliases {
+            if let Some(schema) = schemas.get(&name).cloned() {
+                schemas.insert(alias, schema);
+            }
+        }
+        let names: Vec<String> = schemas.keys().cloned().collect();
         let version = self.tokenizer.version();
-        let mut parser = (!names.is_empty()).then(|| ToolCallParser::new(names, version));
+        let mut parser =
+            (!names.is_empty()).then(|| ToolCallParser::new(names, version).with_schemas(schemas));
         if let Some(parser) = &mut parser {
             parser.push(prefill);
         }
@@ -219,7 +232,10 @@ impl Frontend {
     fn check_size(&self, param: &str, bytes: usize) -> ApiResult<()> {
         if bytes > self.context.saturating_mul(PROMPT_BYTES_PER_TOKEN_MAX) {
             let excess = format!("but `{param}` has {bytes} bytes of text. Shorten it");
-            return Err(ApiError::context_exceeded(param, self.context, excess));
+            let error = ApiError::context_exceeded(param, self.context, excess);
+            // The text is not tokenized, so this number is a lower bound.
+            let tokens = bytes.div_ceil(PROMPT_BYTES_PER_TOKEN_MAX);
+            return Err(error.with_prompt_size(tokens, self.context));
         }
         Ok(())
     }
@@ -240,7 +256,9 @@ impl Frontend {
         let (prompt, completion) = (ids.len(), required.unwrap_or(1) as usize);
         if prompt >= self.context && prompt + completion > self.context {
             let excess = format!("but the prompt alone has {prompt}. Shorten it");
-            return Err(ApiError::context_exceeded(param, self.context, excess));
+            let error = ApiError::context_exceeded(param, self.context, excess);
+            // A prompt that fills the context exactly leaves no room for an answer.
+            return Err(error.with_prompt_size(prompt, self.context.min(prompt - 1)));
         }
         if prompt + completion > self.context {
             let excess = format!(

@@ -23,6 +23,10 @@ pub(crate) trait ApiWriter: Send + 'static {
     fn events(&mut self, delta: &ChoiceDelta) -> String;
     /// Returns the events that end a stream which has failed.
     fn failure(&mut self, error: &ApiError) -> String;
+    /// Returns the text for a stream that has been silent for a while.
+    fn keep_alive(&mut self) -> String {
+        ": keep-alive\n\n".to_owned()
+    }
 }
 
 /// The writer of chat completions and text completions.

@@ -7,6 +7,7 @@ use crate::{
         frontend::RequestSummary,
         response::{ApiWriter, named_event},
     },
+    request::responses_tools::{DeclaredTool, DeclaredTools, ToolKind},
 };
 use matrixai_texts::{conversation::ConversationTurn, records::ASSISTANT, tool_calls::ToolCall};
 use serde_json::{Map, Value, json};
@@ -25,6 +26,7 @@ enum TextItem {
 pub(crate) struct ResponsesWriter {
     /// The fields of the response that do not depend on its output.
     fixed: Map<String, Value>,
+    declared: DeclaredTools,
     nonce: String,
     prompt_tokens: usize,
     /// The items that are complete.
@@ -63,6 +65,7 @@ impl ResponsesWriter {
         summary: &RequestSummary,
         (nonce, created): (String, i64),
         echoed: Map<String, Value>,
+        declared: DeclaredTools,
         keeper: Option<Keeper>,
     ) -> Self {
         let (mut fixed, sampling) = (echoed, &summary.options.sampling);
@@ -78,6 +81,7 @@ impl ResponsesWriter {
         fixed.extend(own.map(|(name, value)| (name.to_owned(), value)));
         Self {
             fixed,
+            declared,
             nonce,
             prompt_tokens: summary.prompt_tokens,
             items: Vec::new(),
@@ -167,20 +171,36 @@ impl ResponsesWriter {
 
     fn add_call(&mut self, call: &ToolCall) {
         self.close("completed");
-        let (id, call_id, ToolCall { name, arguments }) =
-            (self.item_id("fc"), self.item_id("call"), call);
-        let item = |status: &str, arguments: &str| json!({ "type": "function_call", "id": id, "call_id": call_id, "name": name, "arguments": arguments, "status": status });
-        self.item_event("output_item.added", json!({ "item": item("in_progress", "") }));
-        self.item_event(
-            "function_call_arguments.delta",
-            json!({ "item_id": id, "delta": arguments }),
-        );
-        self.item_event(
-            "function_call_arguments.done",
-            json!({ "item_id": id, "name": name, "arguments": arguments }),
-        );
-        self.complete(item("completed", arguments));
-        self.turn.calls.push((call_id, call.clone()));
+        let (id, call_id) = (self.item_id("fc"), self.item_id("call"));
+        let tool = self.declared.get(&call.name).cloned();
+        let tool = tool.unwrap_or_else(|| DeclaredTool::function(&call.name));
+        let mut item = tool.item(&call.arguments);
+        item["id"] = json!(id);
+        item["call_id"] = json!(call_id);
+        item["status"] = json!("in_progress");
+        let mut begun = item.clone();
+        let (_, item_type, field) = tool.kind.names();
+        // Only arguments that are text have events of their own.
+        let has_text = matches!(tool.kind, ToolKind::Function | ToolKind::Custom);
+        if has_text {
+            begun[field] = json!("");
+        }
+        self.item_event("output_item.added", json!({ "item": begun }));
+        if has_text {
+            let (name, text) = (&item["name"], &item[field]);
+            self.item_event(
+                &format!("{item_type}_{field}.delta"),
+                json!({ "item_id": id, "delta": text }),
+            );
+            self.item_event(
+                &format!("{item_type}_{field}.done"),
+                json!({ "item_id": id, "name": name, field: text }),
+            );
+        }
+        item["status"] = json!("completed");
+        self.complete(item);
+        let call = ToolCall { name: tool.qualified_name(), arguments: call.arguments.clone() };
+        self.turn.calls.push((call_id, call));
     }
 
     fn complete(&mut self, item: Value) {
@@ -241,6 +261,12 @@ impl ApiWriter for ResponsesWriter {
             let status = response["status"].as_str().unwrap_or_default().to_owned();
             self.event(&status, json!({ "response": response }));
         }
+        mem::take(&mut self.events)
+    }
+
+    /// Codex measures the time between events, which a comment does not reset.
+    fn keep_alive(&mut self) -> String {
+        self.event("in_progress", json!({ "response": self.response("in_progress", None) }));
         mem::take(&mut self.events)
     }
 

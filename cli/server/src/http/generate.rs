@@ -24,13 +24,13 @@ use actix_web::{
     http::header,
     web::{Bytes, Payload},
 };
-use futures::{Stream, StreamExt, stream};
+use futures::{StreamExt, stream};
 use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::Value;
 use std::{convert::Infallible, future::ready, mem::replace, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::timeout,
+    time::{Instant, timeout_at},
 };
 
 /// Parses and prepares the request of one route, with a seed for the case that it has none.
@@ -199,14 +199,13 @@ impl<W: ApiWriter> Running<W> {
         let first = self.writer.opening();
         let rest = stream::unfold(Some(self), |running| async {
             let mut running = running?;
-            Some(match running.next_events().await {
+            Some(match running.next_events(KEEP_ALIVE_INTERVAL).await {
                 Ok(events) => (events, (running.unfinished > 0).then_some(running)),
                 Err(error) => (running.writer.failure(&error), None),
             })
         });
         // An empty piece would end the body.
-        let events = stream::iter([first]).chain(rest).filter(|text| ready(!text.is_empty()));
-        let body = with_keep_alive(events, KEEP_ALIVE_INTERVAL);
+        let body = stream::iter([first]).chain(rest).filter(|text| ready(!text.is_empty()));
         HttpResponse::Ok()
             .content_type("text/event-stream")
             .insert_header((header::CACHE_CONTROL, "no-cache"))
@@ -215,47 +214,95 @@ impl<W: ApiWriter> Running<W> {
             .streaming(body.map(|text| Ok::<_, Infallible>(Bytes::from(text))))
     }
 
-    async fn next_events(&mut self) -> ApiResult<String> {
-        let delta = self.next_delta().await?;
-        self.writer.set_fingerprint(match delta.end {
-            Some(_) => self.fingerprint.wait().await,
-            None => self.fingerprint.get(),
-        });
-        Ok(self.writer.events(&delta))
+    /// Returns the next events, or a keep-alive if there are none within `interval`. Proxies and
+    /// agents close a silent connection, and no event is sent while a request waits, its prompt is
+    /// computed or a call is withheld.
+    async fn next_events(&mut self, interval: Duration) -> ApiResult<String> {
+        let deadline = Instant::now() + interval;
+        loop {
+            // `next_delta` waits only for the channel, so cancelling it loses no delta.
+            let received = timeout_at(deadline, self.next_delta()).await;
+            let Ok(delta) = received else { return Ok(self.writer.keep_alive()) };
+            let delta = delta?;
+            self.writer.set_fingerprint(match delta.end {
+                Some(_) => self.fingerprint.wait().await,
+                None => self.fingerprint.get(),
+            });
+            let events = self.writer.events(&delta);
+            if !events.is_empty() || self.unfinished == 0 {
+                return Ok(events);
+            }
+        }
     }
-}
-
-/// Adds a comment to a stream of events whenever it has been silent for `interval`. Proxies close a
-/// silent connection, and no event is sent while a prompt is computed or a call is withheld.
-fn with_keep_alive(
-    events: impl Stream<Item = String>,
-    interval: Duration,
-) -> impl Stream<Item = String> {
-    stream::unfold(Box::pin(events), move |mut events| async move {
-        let next = timeout(interval, events.next()).await;
-        Some((next.unwrap_or_else(|_| Some(": keep-alive\n\n".to_owned()))?, events))
-    })
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::{
+        generation::{messages_api::MessageWriter, responses_api::ResponsesWriter},
+        metering::TokenDemand,
+        request::options::GenerationOptions,
+    };
     use actix_web::rt::System;
-    use std::pin::pin;
-    use tokio::sync::oneshot;
+    use matrixai_texts::reasoning::ReasoningPhase;
+
+    /// Returns what a stream sends in two intervals without output, and then for the text "Hi".
+    fn pieces<W: ApiWriter>(writer: impl FnOnce(RequestSummary) -> W) -> [String; 3] {
+        let mut fields = Fields::parse(br#"{"model": "m"}"#).unwrap();
+        let summary = RequestSummary {
+            options: GenerationOptions::read(&mut fields, 0).unwrap(),
+            is_chat: true,
+            phase: ReasoningPhase::Answer,
+            choices: 1,
+            prompt_tokens: 1,
+        };
+        let demand = TokenDemand {
+            model: "m",
+            prompt_tokens: 1,
+            answer_tokens_max: 1,
+            longest_answer: 1,
+            is_batch: false,
+        };
+        System::new().block_on(async {
+            let (sender, deltas) = mpsc::channel(2);
+            let mut running = Running {
+                deltas,
+                unfinished: 1,
+                charged: vec![0],
+                charge: Charge::new(None, &demand).unwrap(),
+                streams: true,
+                writer: writer(summary),
+                fingerprint: PendingFingerprint::start(Box::new(|| Ok([1; 32]))).unwrap(),
+            };
+            let interval = Duration::from_millis(1);
+            let first = running.next_events(interval).await.unwrap();
+            sender.try_send(Ok(ChoiceDelta::default())).unwrap();
+            let second = running.next_events(interval).await.unwrap();
+            let delta = ChoiceDelta { text: "Hi".to_owned(), ..ChoiceDelta::default() };
+            sender.try_send(Ok(delta)).unwrap();
+            [first, second, running.next_events(KEEP_ALIVE_INTERVAL).await.unwrap()]
+        })
+    }
 
     #[test]
     fn a_silent_stream_gets_comments_and_loses_no_event() {
-        System::new().block_on(async {
-            let (sender, event) = oneshot::channel::<String>();
-            let events = stream::once(async { event.await.unwrap() });
-            let mut body = pin!(with_keep_alive(events, Duration::from_millis(1)));
-            for _ in 0..2 {
-                assert_eq!(body.next().await.unwrap(), ": keep-alive\n\n");
-            }
-            sender.send("data: 1\n\n".to_owned()).unwrap();
-            assert_eq!(body.collect::<Vec<_>>().await, ["data: 1\n\n"]);
+        let [first, second, text] = pieces(|summary| MessageWriter::new(summary, "a".to_owned()));
+        assert_eq!([first, second], [": keep-alive\n\n"; 2]);
+        assert!(text.contains(r#""text":"Hi""#), "{text}");
+    }
+
+    #[test]
+    fn a_silent_stream_of_the_responses_api_gets_numbered_events() {
+        let [first, second, text] = pieces(|summary| {
+            let (echoed, declared) = (Default::default(), Default::default());
+            ResponsesWriter::new(&summary, ("a".to_owned(), 0), echoed, declared, None)
         });
+        for (number, event) in [first, second].iter().enumerate() {
+            let data = event.strip_prefix("event: response.in_progress\ndata: ").unwrap();
+            assert_eq!(data.parse::<Value>().unwrap()["sequence_number"], number);
+        }
+        assert!(text.contains(r#""delta":"Hi""#), "{text}");
     }
 }

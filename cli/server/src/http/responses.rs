@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub(super) async fn create(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
     let tenant = Arc::clone(&caller.tenant);
-    let (slot, (prepared, ResponseContext { echoed, stored_turns })) =
+    let (slot, (prepared, ResponseContext { echoed, declared, stored_turns })) =
         prepare_body(&caller, payload, move |caller, fields, seed| {
             let (request, context) =
                 responses_api::read(fields, seed, &caller.tenant.responses.at(now()))?;
@@ -39,9 +39,27 @@ pub(super) async fn create(caller: Caller, payload: Payload) -> ApiResult<HttpRe
         })
     });
     let writer = |summary, _, nonce, created| {
-        ResponsesWriter::new(&summary, (nonce, created), echoed, keeper)
+        ResponsesWriter::new(&summary, (nonce, created), echoed, declared, keeper)
     };
     Running::start(&caller, prepared, slot, nonce()?, writer).await?.respond().await
+}
+
+pub(super) async fn count_tokens(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    let (_, tokens) = prepare_body(&caller, payload, |caller, fields, seed| {
+        let (request, _) = responses_api::read(fields, seed, &caller.tenant.responses.at(now()))?;
+        let counted = caller.decoder(&request.options.model)?.frontend.count_tokens(&request);
+        counted.map_err(|error| error.renamed("messages", "input"))
+    })
+    .await?;
+    Ok(HttpResponse::Ok()
+        .json(json!({ "object": "response.input_tokens", "input_tokens": tokens })))
+}
+
+/// Refuses a route of the API that would otherwise be taken for the id of a response.
+pub(super) async fn compact() -> ApiResult<HttpResponse> {
+    let message = "This server does not compact conversations. Ask the model for a summary with \
+                   /v1/responses, and continue from that.";
+    Err(ApiError::new(404, "unknown_url", message))
 }
 
 pub(super) async fn get(

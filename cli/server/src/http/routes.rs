@@ -42,6 +42,9 @@ pub(super) fn configure(config: &mut ServiceConfig) {
         ("/v1/chat/completions", vec![(&post, web::to(generate::chat))]),
         ("/v1/completions", vec![(&post, web::to(generate::complete))]),
         ("/v1/responses", vec![(&post, web::to(responses::create))]),
+        // These two precede the route that would take their names for ids.
+        ("/v1/responses/input_tokens", vec![(&post, web::to(responses::count_tokens))]),
+        ("/v1/responses/compact", vec![(&post, web::to(responses::compact))]),
         (
             "/v1/responses/{id}",
             vec![(&get, web::to(responses::get)), (&delete, web::to(responses::delete))],

@@ -43,8 +43,12 @@ impl Fields {
     }
 
     /// Sets a parameter, whatever value the request has given it.
-    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
-        self.entries.insert(name.to_owned(), value.into());
+    pub(crate) fn with(self, name: &str, value: &str) -> Self {
+        self.with_value(name, value.into())
+    }
+
+    pub(super) fn with_value(mut self, name: &str, value: Value) -> Self {
+        self.entries.insert(name.to_owned(), value);
         self
     }
 

@@ -3,7 +3,7 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::{CONTENT_PARTS_MAX, MESSAGES_MAX, TOOLS_MAX},
-    request::fields::Param,
+    request::{fields::Param, tool_output::read_tool_output},
 };
 use matrixai_texts::{
     FrontendVersion,
@@ -17,9 +17,44 @@ use std::collections::BTreeSet;
 
 pub(super) const DEVELOPER: &str = "developer";
 const NO_ARGUMENTS: &str = "{}";
+/// The start of the line with which Claude Code begins its system prompt.
+const ATTRIBUTION: &str = "x-anthropic-billing-header:";
 
 pub(super) fn read_messages(param: Param) -> ApiResult<Vec<ConversationTurn>> {
-    param.non_empty()?.list(MESSAGES_MAX)?.into_iter().map(read_message).collect()
+    let version = param.version;
+    let messages = param.non_empty()?.list(MESSAGES_MAX)?;
+    let mut turns = messages.into_iter().map(read_message).collect::<ApiResult<Vec<_>>>()?;
+    if version >= FrontendVersion::V3 {
+        drop_attribution(&mut turns);
+    }
+    Ok(turns)
+}
+
+/// Removes Claude Code's attribution line from the system messages. Its checksum can change with
+/// every request, and the prefix cache would then serve nothing that follows it.
+pub(super) fn drop_attribution(turns: &mut Vec<ConversationTurn>) {
+    let is_alone = turns.len() == 1;
+    turns.retain_mut(|turn| {
+        if turn.role != SYSTEM || !turn.content.contains(ATTRIBUTION) {
+            return true;
+        }
+        let lines: Vec<&str> = turn.content.split('\n').filter_map(without_attribution).collect();
+        turn.content = lines.join("\n").trim_start_matches('\n').to_owned();
+        is_alone || !turn.content.is_empty()
+    });
+}
+
+/// Returns a line without the attribution's `name=value;` fields, or `None` if nothing else is in
+/// it. A proxy may have joined the blocks of the system prompt without line breaks.
+fn without_attribution(line: &str) -> Option<&str> {
+    let Some(mut rest) = line.trim_start().strip_prefix(ATTRIBUTION) else { return Some(line) };
+    let is_field = |text: &str| text.contains('=') && !text.trim().contains(' ');
+    while let Some((field, after)) = rest.split_once(';')
+        && is_field(field)
+    {
+        rest = after;
+    }
+    Some(rest.trim()).filter(|rest| !rest.is_empty() && !is_field(rest))
 }
 
 /// Refuses a result whose call is not in the conversation, which is the parameter `param`.
@@ -43,8 +78,15 @@ fn read_message(param: Param) -> ApiResult<ConversationTurn> {
         DEVELOPER => SYSTEM,
         role => role,
     };
-    let mut content =
-        fields.take("content").map(|of| read_content(of, &["text", "refusal"])).transpose()?;
+    let is_result = role == TOOL && fields.version >= FrontendVersion::V3;
+    let read = |content: Param| {
+        if is_result && content.value.is_array() {
+            read_tool_output(content, str::to_owned)
+        } else {
+            read_content(content, &["text", "refusal"])
+        }
+    };
+    let mut content = fields.take("content").map(read).transpose()?;
     let (mut calls, mut call_id, mut reasoning) = (Vec::new(), None, None);
     if role == ASSISTANT {
         let written = fields.list("tool_calls", TOOLS_MAX)?;

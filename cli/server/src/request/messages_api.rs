@@ -2,14 +2,16 @@
 
 use crate::{
     error::{ApiError, ApiResult},
-    limits::{CONTENT_PARTS_MAX, MESSAGES_MAX, TOOLS_MAX},
+    limits::{AGENT_TOOLS_MAX, CONTENT_PARTS_MAX, MESSAGES_MAX},
     request::{
+        builtin_tools::{client_tool, leave_out},
         chat::{ChatRequest, read_effort, read_named_schema, read_template_settings},
         fields::{Fields, Param},
-        messages::{check_results, read_arguments, read_content},
+        messages::{check_results, drop_attribution, read_arguments, read_content},
         options::{GenerationOptions, read_stops},
         schema::Schema,
-        tools::{ToolChoice, ToolUse, unsupported_tool},
+        tool_output::{part_text, read_tool_output},
+        tools::{ToolChoice, ToolUse, check_name},
     },
 };
 use matrixai_texts::{
@@ -26,9 +28,11 @@ pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<ChatReque
     let system = fields.take("system").map(|system| read_content(system, &[TEXT])).transpose()?;
     let system = system.filter(|text| !text.is_empty());
     let mut turns = Vec::from_iter(system.map(|text| ConversationTurn::new(SYSTEM, text)));
+    let mut tools = read_tools(&mut fields)?;
     for message in fields.require("messages")?.non_empty()?.list(MESSAGES_MAX)? {
-        read_message(message, &mut turns)?;
+        read_message(message, &mut turns, &mut tools)?;
     }
+    drop_attribution(&mut turns);
     check_results(&turns, "messages")?;
     if turns.len() > MESSAGES_MAX {
         return Err(ApiError::invalid(
@@ -36,7 +40,6 @@ pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<ChatReque
             format!("may have at most {MESSAGES_MAX} messages and tool results"),
         ));
     }
-    let tools = read_tools(&mut fields)?;
     let (answer_schema, effort) =
         fields.take("output_config").map_or(Ok((None, None)), read_output)?;
     // Anthropic's models reason only on request, and its clients expect the first block to be the text otherwise.
@@ -55,10 +58,12 @@ pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<ChatReque
 }
 
 /// Appends a message's turns. Each result of a tool is a turn of its own, which precedes the message's text.
-fn read_message(param: Param, turns: &mut Vec<ConversationTurn>) -> ApiResult<()> {
+fn read_message(param: Param, turns: &mut Vec<ConversationTurn>, tools: &mut ToolUse) -> ApiResult<()> {
     let mut fields = param.object()?;
     let role = fields.require("role")?.one_of(&[USER, ASSISTANT, SYSTEM])?;
     let content = fields.require("content")?;
+    // A message can change the effort for the rest of a conversation, but templates have one level.
+    fields.accept(&["output_config"]);
     fields.finish_content()?;
     if !content.value.is_array() {
         turns.push(ConversationTurn::new(role, content.string()?));
@@ -71,6 +76,19 @@ fn read_message(param: Param, turns: &mut Vec<ConversationTurn>) -> ApiResult<()
     let (mut turn, mut texts, before) =
         (ConversationTurn::new(role, String::new()), Vec::new(), turns.len());
     for block in content.list(CONTENT_PARTS_MAX)? {
+        let kind = block.value["type"].as_str().unwrap_or_default();
+        // Another server has run these tools, and the text of its answer follows them.
+        if ["server_tool_use", "mcp_tool_use"].contains(&kind) || kind.ends_with("_tool_result") {
+            continue;
+        }
+        // Agents attach the files that a tool has read to the user's message after its result.
+        if role == USER
+            && !types.contains(&kind)
+            && turns.last().is_some_and(|last| last.role == TOOL)
+        {
+            texts.push(part_text(&block.value));
+            continue;
+        }
         let mut block = block.object()?;
         match block.require("type")?.one_of(types)? {
             TEXT => texts.push(block.require(TEXT)?.string()?),
@@ -82,10 +100,10 @@ fn read_message(param: Param, turns: &mut Vec<ConversationTurn>) -> ApiResult<()
                     ToolCall { name, arguments: read_arguments(block.require("input")?)? },
                 ));
             }
-            "tool_result" => turns.push(read_result(&mut block)?),
+            "tool_result" => turns.push(read_result(&mut block, tools)?),
             _ => block.accept(&["data"]),
         }
-        block.accept(&["cache_control", "signature", "caller", "parsed_output"]);
+        block.accept(&["cache_control", "signature", "caller", "parsed_output", "citations"]);
         block.finish_content()?;
     }
     if !texts.is_empty() || turns.len() == before {
@@ -94,11 +112,12 @@ fn read_message(param: Param, turns: &mut Vec<ConversationTurn>) -> ApiResult<()
     Ok(())
 }
 
-fn read_result(block: &mut Fields) -> ApiResult<ConversationTurn> {
+fn read_result(block: &mut Fields, tools: &mut ToolUse) -> ApiResult<ConversationTurn> {
     let call_id = Some(block.require("tool_use_id")?.string()?);
-    let text = block
-        .take("content")
-        .map_or(Ok(String::new()), |content| read_content(content, &[TEXT]))?;
+    let text = match block.take("content") {
+        Some(content) => read_tool_output(content, |name| tools.show_reference(name))?,
+        None => String::new(),
+    };
     // Templates have no field for this flag.
     let text =
         if block.boolean("is_error")? == Some(true) { format!("Error: {text}") } else { text };
@@ -107,13 +126,20 @@ fn read_result(block: &mut Fields) -> ApiResult<ConversationTurn> {
 
 fn read_tools(fields: &mut Fields) -> ApiResult<ToolUse> {
     let mut tools = ToolUse::new(true);
-    for tool in fields.list("tools", TOOLS_MAX)? {
+    for tool in fields.list("tools", AGENT_TOOLS_MAX)? {
         let mut tool = tool.object()?;
         if let Some(kind) = tool.take("type").filter(|kind| kind.value != "custom") {
-            return Err(unsupported_tool(&kind));
+            let Some((description, schema)) = client_tool(&kind) else {
+                leave_out(&kind)?;
+                continue;
+            };
+            tool = tool.with("description", description).with_value("input_schema", schema);
         }
-        tool.accept(&["cache_control", "eager_input_streaming", "defer_loading"]);
-        tools.add_unwrapped(tool, "input_schema")?;
+        let name = check_name(tool.require("name")?)?;
+        let is_deferred = tool.boolean("defer_loading")? == Some(true);
+        tool.accept(&["cache_control", "eager_input_streaming", "allowed_callers"]);
+        tool.accept(&["input_examples", "max_characters"]);
+        tools.add_unwrapped(name, tool, "input_schema", is_deferred)?;
     }
     let Some(choice) = fields.take("tool_choice") else { return Ok(tools) };
     let mut choice = choice.object()?;

@@ -2,34 +2,59 @@
 
 use crate::{
     error::{ApiError, ApiResult},
-    limits::{MESSAGES_MAX, TOOLS_MAX},
+    limits::{AGENT_TOOLS_MAX, MESSAGES_MAX, TOOLS_MAX},
     request::{
         chat::{ChatRequest, read_effort, read_named_schema, read_template_settings},
         fields::{Fields, Param},
-        messages::{DEVELOPER, check_results, read_arguments, read_content},
+        messages::{DEVELOPER, check_results, drop_attribution, read_content},
         options::GenerationOptions,
+        responses_tools::{DeclaredTools, ToolKind, ToolReader},
         schema::Schema,
-        tools::{ToolChoice, ToolUse, unsupported_tool},
+        tool_output::read_tool_output,
     },
     response_store::StoredResponses,
 };
 use matrixai_texts::{
     conversation::ConversationTurn,
     records::{ASSISTANT, SYSTEM, TOOL, USER},
-    tool_calls::ToolCall,
 };
 use serde_json::{Map, Value, json};
 
 /// The maximum number of items in `input`. A turn of an assistant often has three.
 const ITEMS_MAX: usize = 4 * MESSAGES_MAX;
 const TEXT_PARTS: &[&str] = &["input_text", "output_text", "text", "refusal"];
-const ITEM_TYPES: &[&str] =
-    &["message", "reasoning", "function_call", "function_call_output", "item_reference"];
+const ITEM_TYPES: &[&str] = &[
+    "message",
+    "reasoning",
+    "item_reference",
+    "function_call",
+    "function_call_output",
+    "custom_tool_call",
+    "custom_tool_call_output",
+    "shell_call",
+    "shell_call_output",
+    "local_shell_call",
+    "local_shell_call_output",
+    "apply_patch_call",
+    "apply_patch_call_output",
+    "tool_search_call",
+    "tool_search_output",
+];
+/// The items of tools that another server has run. The text of its answer follows them.
+const HOSTED_ITEM_TYPES: &[&str] = &[
+    "web_search_call",
+    "file_search_call",
+    "code_interpreter_call",
+    "image_generation_call",
+    "mcp_call",
+    "mcp_list_tools",
+];
 
 /// The parts of a request that only its response needs.
 pub(crate) struct ResponseContext {
     /// The parameters that the response repeats.
     pub(crate) echoed: Map<String, Value>,
+    pub(crate) declared: DeclaredTools,
     /// The conversation without the request's instructions, if the response is to be stored.
     pub(crate) stored_turns: Option<Vec<ConversationTurn>>,
 }
@@ -53,6 +78,7 @@ pub(crate) fn read(
     ])?;
     let previous = fields.string("previous_response_id")?;
     let mut turns = previous.map_or(Ok(Vec::new()), |id| stored.conversation(&id))?;
+    let mut tools = ToolReader::read(&mut fields)?;
     match fields.take("input") {
         Some(Param { value: Value::String(text), .. }) => {
             turns.push(ConversationTurn::new(USER, text))
@@ -60,7 +86,7 @@ pub(crate) fn read(
         Some(items) => items
             .list(ITEMS_MAX)?
             .into_iter()
-            .try_for_each(|item| read_item(item, stored, &mut turns))?,
+            .try_for_each(|item| read_item(item, stored, &mut turns, &mut tools))?,
         None => {}
     }
     match turns.len() {
@@ -77,7 +103,8 @@ pub(crate) fn read(
     let stored_turns = fields.boolean("store")?.unwrap_or(true).then(|| turns.clone());
     let instructions = fields.string("instructions")?.filter(|text| !text.is_empty());
     turns.splice(..0, instructions.map(|text| ConversationTurn::new(SYSTEM, text)));
-    let tools = read_tools(&mut fields)?;
+    drop_attribution(&mut turns);
+    let (tools, declared) = tools.finish(fields.take("tool_choice"))?;
     let answer_schema = fields.take("text").map_or(Ok(None), read_text_format)?;
     let effort = fields.take("reasoning").map_or(Ok(None), read_reasoning)?;
     let template = read_template_settings(&mut fields, effort)?;
@@ -94,7 +121,7 @@ pub(crate) fn read(
     fields.finish()?;
     Ok((
         ChatRequest { options, turns, tools, answer_schema, template },
-        ResponseContext { echoed, stored_turns },
+        ResponseContext { echoed, declared, stored_turns },
     ))
 }
 
@@ -123,7 +150,13 @@ fn read_item(
     param: Param,
     stored: &StoredResponses<'_>,
     turns: &mut Vec<ConversationTurn>,
+    tools: &mut ToolReader,
 ) -> ApiResult<()> {
+    let kind = param.value["type"].as_str().unwrap_or_default();
+    let is_hosted_search = kind.starts_with("tool_search_") && param.value["execution"] == "server";
+    if HOSTED_ITEM_TYPES.contains(&kind) || is_hosted_search {
+        return Ok(());
+    }
     let (path, version) = (param.path.clone(), param.version);
     let mut item = param.object()?;
     let is_reference = item.peek("role").is_null() && item.peek("id").is_string();
@@ -131,7 +164,13 @@ fn read_item(
     match item.take("type").map_or(Ok(untyped), |kind| kind.one_of(ITEM_TYPES))? {
         "message" => {
             let role = item.require("role")?.one_of(&[SYSTEM, DEVELOPER, USER, ASSISTANT])?;
-            let text = read_content(item.require("content")?, TEXT_PARTS)?;
+            let content = item.require("content")?;
+            // Agents attach the files that a tool has read to the user's message after its result.
+            let text = if role == USER && turns.last().is_some_and(|turn| turn.role == TOOL) {
+                read_tool_output(content, str::to_owned)?
+            } else {
+                read_content(content, TEXT_PARTS)?
+            };
             match role {
                 ASSISTANT => assistant(turns, |turn| turn.content.is_empty()).content = text,
                 DEVELOPER => turns.push(ConversationTurn::new(SYSTEM, text)),
@@ -147,22 +186,17 @@ fn read_item(
                 assistant(turns, |_| false).reasoning = text;
             }
         }
-        "function_call" => {
-            let (id, name) = (item.require("call_id")?.string()?, item.require("name")?.string()?);
-            let arguments = read_arguments(item.require("arguments")?)?;
-            assistant(turns, |_| true).calls.push((id, ToolCall { name, arguments }));
-            item.accept(&["parsed_arguments"]);
-        }
-        "function_call_output" => {
-            let call_id = Some(item.require("call_id")?.string()?);
-            let text = read_content(item.require("output")?, TEXT_PARTS)?;
-            turns.push(ConversationTurn { call_id, ..ConversationTurn::new(TOOL, text) });
-            item.accept(&["name"]);
-        }
-        _ => {
+        "item_reference" => {
             let value = stored.item(&item.require("id")?.string()?, &path)?;
-            read_item(Param { path, value, version }, stored, turns)?;
+            read_item(Param { path, value, version }, stored, turns, tools)?;
         }
+        other => match ToolKind::of_call(other) {
+            Some(kind) => {
+                let call = (item.require("call_id")?.string()?, kind.read_call(&mut item)?);
+                assistant(turns, |_| true).calls.push(call);
+            }
+            None => turns.push(read_result(other, &mut item, tools)?),
+        },
     }
     item.accept(&["id", "status", "phase"]);
     item.finish_content()
@@ -179,27 +213,24 @@ fn assistant(
     turns.last_mut().expect("there is a turn")
 }
 
-fn read_tools(fields: &mut Fields) -> ApiResult<ToolUse> {
-    let function = |param: Param| {
-        let mut tool = param.object()?;
-        let kind = tool.require("type")?;
-        tool.redirect(&[("function", "its fields directly in the tool")])?;
-        if kind.value == "function" { Ok(tool) } else { Err(unsupported_tool(&kind)) }
-    };
-    let mut tools = ToolUse::new(fields.boolean("parallel_tool_calls")?.unwrap_or(true));
-    for tool in fields.list("tools", TOOLS_MAX)? {
-        let mut tool = function(tool)?;
-        tool.accept(&["defer_loading", "output_schema"]);
-        tools.add_unwrapped(tool, "parameters")?;
-    }
-    tools.with_choice(match fields.take("tool_choice") {
-        Some(param) if param.value.is_object() => {
-            let mut choice = function(param)?;
-            let name = choice.require("name")?.string()?;
-            choice.finish().map(|()| ToolChoice::Named(name))?
+/// Reads an item of this type that holds the result of a call.
+fn read_result(
+    item_type: &str,
+    item: &mut Fields,
+    tools: &mut ToolReader,
+) -> ApiResult<ConversationTurn> {
+    let has_only_id = item_type == "local_shell_call_output" && item.peek("call_id").is_null();
+    let call_id = Some(item.require(if has_only_id { "id" } else { "call_id" })?.string()?);
+    let text = match item_type {
+        "tool_search_output" => tools.load(item.list("tools", AGENT_TOOLS_MAX)?)?,
+        "apply_patch_call_output" => {
+            let output = item.string("output")?.unwrap_or_default();
+            if item.peek("status") == "failed" { format!("Error: {output}") } else { output }
         }
-        named => ToolChoice::of_name(named)?,
-    })
+        _ => read_tool_output(item.require("output")?, str::to_owned)?,
+    };
+    item.accept(&["name", "namespace", "execution", "max_output_length", "caller", "created_by"]);
+    Ok(ConversationTurn { call_id, ..ConversationTurn::new(TOOL, text) })
 }
 
 fn read_text_format(param: Param) -> ApiResult<Option<Schema>> {

@@ -1,14 +1,16 @@
 //! The `tools`, `tool_choice` and `parallel_tool_calls` of a request.
 
 use crate::{
-    error::{ApiError, ApiResult, excerpt},
-    limits::{TOOL_NAME_BYTES_MAX, TOOLS_MAX},
+    error::{ApiError, ApiResult},
+    limits::{AGENT_TOOLS_MAX, FORMER_TOOL_NAME_BYTES_MAX, TOOL_NAME_BYTES_MAX, TOOLS_MAX},
     request::{
         fields::{Fields, Param},
         schema::Schema,
     },
 };
+use matrixai_texts::FrontendVersion;
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The tools of a request, and how the model may use them.
 #[derive(Debug)]
@@ -17,6 +19,10 @@ pub(crate) struct ToolUse {
     pub(crate) definitions: Vec<Value>,
     /// The functions that the answer may call.
     pub(crate) callable: Vec<Function>,
+    /// Further names by which the answer may call a function, each with that function's name.
+    pub(crate) aliases: BTreeMap<String, String>,
+    /// The functions whose definitions move into the first result that refers to them.
+    deferred: BTreeSet<String>,
     /// Whether the answer must be a call.
     pub(crate) is_required: bool,
     /// Whether the answer may have several calls.
@@ -40,7 +46,7 @@ pub(super) enum ToolChoice {
 
 impl ToolUse {
     pub(super) const fn new(is_parallel: bool) -> Self {
-        Self { definitions: Vec::new(), callable: Vec::new(), is_required: false, is_parallel }
+        Self { definitions: Vec::new(), callable: Vec::new(), aliases: BTreeMap::new(), deferred: BTreeSet::new(), is_required: false, is_parallel }
     }
 
     /// Reads the tools of a chat completion.
@@ -52,7 +58,9 @@ impl ToolUse {
             if let Some(entries) = definition.as_object_mut() {
                 entries.retain(|name, hint| name != "cache_control" || hint.is_null());
             }
-            tools.add(definition, read_function(unwrap_function(param)?, "parameters")?)?;
+            let mut function = unwrap_function(param)?;
+            let name = check_name(function.require("name")?)?;
+            tools.add(definition, read_function(name, function, "parameters")?)?;
         }
         tools.with_choice(match fields.take("tool_choice") {
             Some(param) if param.value.is_object() => ToolChoice::Named(read_chosen_name(param)?),
@@ -62,14 +70,42 @@ impl ToolUse {
 
     /// Adds a function whose fields are not wrapped in an object of their own, and whose schema is in the
     /// field `schema_name`. The prompt shows it like that of a chat completion.
-    pub(super) fn add_unwrapped(&mut self, function: Fields, schema_name: &str) -> ApiResult<()> {
-        let shown = [("name", "name"), ("description", "description"), ("parameters", schema_name)];
-        let shown = shown.into_iter().map(|(name, own)| (name, function.peek(own).clone()));
-        let shown: Value = shown.filter(|(_, value)| !value.is_null()).collect();
+    pub(super) fn add_unwrapped(
+        &mut self,
+        name: String,
+        function: Fields,
+        schema_name: &str,
+        is_deferred: bool,
+    ) -> ApiResult<()> {
+        if self.callable.len() == AGENT_TOOLS_MAX {
+            let problem = format!("may have at most {AGENT_TOOLS_MAX} functions");
+            return Err(ApiError::invalid("tools", problem));
+        }
+        let shown = [
+            ("name", json!(name)),
+            ("description", function.peek("description").clone()),
+            ("parameters", function.peek(schema_name).clone()),
+        ];
+        let shown: Value = shown.into_iter().filter(|(_, value)| !value.is_null()).collect();
+        if is_deferred {
+            self.deferred.insert(name.clone());
+        }
         self.add(
             json!({ "type": "function", "function": shown }),
-            read_function(function, schema_name)?,
+            read_function(name, function, schema_name)?,
         )
+    }
+
+    /// Returns the text by which a tool search's result refers to a function. A deferred function's
+    /// definition moves there, because the prompt begins with the list of tools, and a new entry in
+    /// that list would invalidate the whole prefix cache.
+    pub(super) fn show_reference(&mut self, name: &str) -> String {
+        let is_deferred = self.deferred.remove(name);
+        let position = self.definitions.iter().position(|tool| tool["function"]["name"] == name);
+        match position.filter(|_| is_deferred).map(|index| self.definitions.remove(index)) {
+            Some(tool) => format!("You can call the function {name}: {}", tool["function"]),
+            None => format!("You can call the function {name}."),
+        }
     }
 
     fn add(&mut self, definition: Value, function: Function) -> ApiResult<()> {
@@ -110,34 +146,34 @@ impl ToolChoice {
     }
 }
 
-/// Refuses a tool of a type that the provider of an API runs or defines itself.
-pub(super) fn unsupported_tool(kind: &Param) -> ApiError {
-    let message = format!(
-        "The type {} is not supported, because this server knows only functions that the client defines and runs. \
-         Switch that tool off in the client, or declare it as a function.",
-        excerpt(&kind.value)
-    );
-    ApiError::of_param("unsupported_value", &kind.path, message)
-}
-
-fn read_function(mut function: Fields, schema_name: &str) -> ApiResult<Function> {
-    let name = function.require("name")?;
+/// Reads the name of a function or of a namespace.
+pub(super) fn check_name(name: Param) -> ApiResult<String> {
+    let bytes_max = if name.version >= FrontendVersion::V3 {
+        TOOL_NAME_BYTES_MAX
+    } else {
+        FORMER_TOOL_NAME_BYTES_MAX
+    };
     let is_valid = |text: &str| {
-        (1..=TOOL_NAME_BYTES_MAX).contains(&text.len())
+        (1..=bytes_max).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))
     };
     if !name.value.as_str().is_some_and(is_valid) {
         return Err(name.invalid(format!(
-            "must have 1 to {TOOL_NAME_BYTES_MAX} letters, digits, underscores, hyphens or dots"
+            "must have 1 to {bytes_max} letters, digits, underscores, hyphens or dots"
         )));
     }
+    name.string()
+}
+
+/// Reads the fields of a function other than its name.
+fn read_function(name: String, mut function: Fields, schema_name: &str) -> ApiResult<Function> {
     function.string("description")?;
     let is_strict = function.boolean("strict")?.unwrap_or(false);
     let version = function.version;
     let absent = || Param { path: "tools".to_owned(), value: json!({ "properties": {} }), version };
     let parameters = Schema::read_arguments(function.take(schema_name).unwrap_or_else(absent))?;
     function.finish()?;
-    Ok(Function { name: name.string()?, parameters, is_strict })
+    Ok(Function { name, parameters, is_strict })
 }
 
 fn read_chosen_name(param: Param) -> ApiResult<String> {

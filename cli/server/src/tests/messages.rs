@@ -85,12 +85,12 @@ fn keys_and_errors_have_anthropics_form() {
     };
     assert_eq!(send(KEY, json!({})).success()["content"], json!([{ "type": "text", "text": "" }]));
     let prefilled = json!({ "messages": [{ "role": "assistant", "content": "{" }] });
-    let hosted = json!({ "tools": [{ "type": "web_search_20250305", "name": "web_search" }] });
+    let unknown = json!({ "tools": [{ "type": "telepathy_20250305", "name": "telepathy" }] });
     for (reply, status, kind, word) in [
         (send("other", json!({})), 401, "authentication_error", "key"),
         (send(KEY, json!({ "model": "other" })), 404, "not_found_error", DECODER),
         (send(KEY, prefilled), 400, "invalid_request_error", "prefilled"),
-        (send(KEY, hosted), 400, "invalid_request_error", "web_search_20250305"),
+        (send(KEY, unknown), 400, "invalid_request_error", "telepathy_20250305"),
     ] {
         let body: Value = reply.text.parse().unwrap();
         assert!(

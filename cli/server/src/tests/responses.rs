@@ -93,10 +93,10 @@ fn refusals_name_the_parameter_and_a_failed_stream_says_so() {
     for (name, value, code, param, word) in [
         (
             "tools",
-            json!([{ "type": "web_search" }]),
+            json!([{ "type": "telepathy" }]),
             "unsupported_value",
             "tools[0].type",
-            "web_search",
+            "telepathy",
         ),
         ("input", image, "unsupported_value", "input[0].content[0].type", "input_image"),
         ("input", json!([{ "id": "msg_0_0" }]), "invalid_value", "input[0]", "not stored"),
