@@ -85,15 +85,16 @@ pub(super) async fn run(
     let directory = staged_output_directory(out, &options.job_name()?)?;
     let admit = |language: &LanguageSpec| match language.lora {
         Some(_) if !language.options.objective.is_sft() => Err(Error::usage(format!(
-            "DPO and GRPO need the whole model on each machine, which {subject} does not allow"
+            "DPO and GRPO need the whole model on each machine, which {subject} does not allow: \
+             use --here instead, which trains on your own computer"
         ))),
         Some(_) => Ok(()),
         None if options.model.is_none() => Err(Error::usage(format!(
             "{subject} trains only LoRA adapters, which need a --model: --here can train a new model"
         ))),
-        None => {
-            Err(Error::usage(format!("{subject} trains only LoRA adapters: remove --method full")))
-        }
+        None => Err(Error::usage(format!(
+            "{subject} trains only LoRA adapters: remove --method full, or use --here instead"
+        ))),
     };
     let mut prepared = block_in_place(|| LanguageJob::prepare_if(&options, &reader, &admit))?;
     prepared.metadata().check(&directory)?;
@@ -140,7 +141,8 @@ async fn plan(
     let run = TrainingRun::new(&job, prepared.tokens());
     if run.language.options.sharded {
         return Err(Error::usage(
-            "a training on a listed or split model reads at most 256 MiB of data, and uses no shards",
+            "a training on a listed or split model reads at most 256 MiB of data, and uses no \
+             shards: select less data, or train on your own computer with --here",
         ));
     }
     if !run.language.options.is_default() {
