@@ -15,6 +15,7 @@
 
 mod data_file;
 mod data_source;
+mod data_splits;
 mod data_stream;
 mod input;
 pub mod language;

@@ -1,7 +1,7 @@
 //! Finds the files that a data argument stands for: a file, a directory, a pattern, or any of these in a
 //! data set on the Hugging Face Hub or in a bucket.
 
-use super::{InputReader, extension};
+use super::{InputReader, data_splits, extension};
 use crate::buckets::{NamedObjects, is_bucket_url};
 use crate::{Error, ErrorKind, Notice, Observer, Result};
 use globset::{GlobBuilder, GlobMatcher};
@@ -193,6 +193,10 @@ impl InputReader {
         if limits.is_single_file && chosen.len() > 1 {
             return Err(several_match(&chosen));
         }
+        // A pattern says which splits are wanted, whereas a directory does not.
+        if chosen.iter().all(|path| Path::new(path).starts_with(pattern)) {
+            data_splits::check(&chosen, true)?;
+        }
         let sizes =
             dataset.files().iter().filter(|file| chosen.binary_search(&file.path.as_str()).is_ok());
         if sizes.fold(0, |sum: u64, file| sum.saturating_add(file.bytes)) > limits.bytes {
@@ -324,10 +328,12 @@ fn select<'a>(
             ));
         }
         chosen = if training.is_empty() { evaluation } else { training };
+        data_splits::check(&chosen, false)?;
     } else {
         let matcher = matcher(pattern)?;
         chosen.retain(|path| matcher.is_match(path));
     }
+    notes.extend(data_splits::note(&chosen));
     match chosen.len() {
         0 if all.is_empty() => Err(Error::usage("there are no files")),
         0 => {
