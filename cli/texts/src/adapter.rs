@@ -15,8 +15,9 @@ const PEFT_DEFAULT: u32 = 8;
 const ALPHA_MAX: u64 = 65_536;
 /// Config entries that never affect the computation. Any other unknown entry is accepted only if it
 /// is false or empty.
-const IGNORED: [&str; 8] = [
+const IGNORED: [&str; 9] = [
     "auto_mapping",
+    "eva_config",
     "fan_in_fan_out",
     "inference_mode",
     "layers_pattern",
@@ -36,7 +37,8 @@ pub struct AdapterConfig {
     /// rsLoRA adapter is converted to it.
     pub alpha_e12: u64,
     /// The names of the model's modules that the LoRA adapter applies to, in the form that
-    /// [`targets`] resolves.
+    /// [`targets`] resolves. The list is empty if the config selects them by a regular expression or
+    /// excludes some, and [`modules_of_tensors`] then finds them.
     pub targets: Vec<String>,
     /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
@@ -80,7 +82,7 @@ impl AdapterConfig {
         // Other LoRA initialisation methods, such as PiSSA, change the base model's weights.
         entries.require_one_of(
             "init_lora_weights",
-            &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")],
+            &[json!(true), json!(false), json!("gaussian"), json!("orthogonal"), json!("eva")],
         )?;
         ["use_dora", "lora_bias"]
             .iter()
@@ -93,11 +95,15 @@ impl AdapterConfig {
             ));
         }
         let modules = entries.take("target_modules").unwrap_or_default();
+        let has_exclusions = entries.take("exclude_modules").is_some_and(|of| of != json!([]));
         let targets = match &modules {
+            _ if has_exclusions => Some(Vec::new()),
             Value::Array(names) => {
                 names.iter().map(|name| name.as_str().map(str::to_owned)).collect()
             }
-            pattern => (pattern == ALL).then(|| vec![ALL.to_owned()]),
+            Value::String(pattern) if pattern == ALL => Some(vec![ALL.to_owned()]),
+            Value::String(_) => Some(Vec::new()),
+            _ => None,
         };
         let rank = entries.integer("r")?.unwrap_or(PEFT_DEFAULT);
         let mut alpha_e12 = entries.e12("lora_alpha")?.unwrap_or(u64::from(PEFT_DEFAULT) * E12);
@@ -150,6 +156,12 @@ pub fn config_json(
         "inference_mode": true,
     });
     file_text(config)
+}
+
+/// Returns the paths of the modules that an adapter with tensors of these names applies to.
+#[must_use]
+pub fn modules_of_tensors<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
+    names.filter_map(|name| name.strip_suffix(".lora_A.weight")).map(str::to_owned).collect()
 }
 
 /// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of

@@ -370,7 +370,17 @@ fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
 }
 
 fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
-    let targets = adapter::targets(decoder, &config.targets);
+    let mut modules = config.targets.clone();
+    if modules.is_empty() {
+        let file = map_weights(&source.weight_path(ADAPTER_WEIGHTS)?)?;
+        let tensors =
+            weights::tensors(&file).map_err(|error| source.file_error(ADAPTER_WEIGHTS, error))?;
+        modules = adapter::modules_of_tensors(tensors.iter().map(|tensor| tensor.name.as_str()));
+        if modules.is_empty() {
+            return Err(source.file_error(ADAPTER_WEIGHTS, "the file has no LoRA weights"));
+        }
+    }
+    let targets = adapter::targets(decoder, &modules);
     let is_adaptable = |all: &Vec<_>| all.iter().all(|target| decoder.is_adaptable(*target));
     if decoder.features.experts.is_some() && !targets.as_ref().is_ok_and(is_adaptable) {
         let reason = "with a mixture of experts, `target_modules` may name only q_proj, k_proj, v_proj and o_proj";
