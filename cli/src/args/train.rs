@@ -83,6 +83,13 @@ pub(crate) struct TrainOptions {
     /// files, directories and patterns. hf://datasets/OWNER/NAME/PATH names any of these on the Hugging Face Hub.
     #[arg(long, value_name = "FILE", num_args = 1.., help_heading = DATA)]
     pub(crate) data: Vec<PathBuf>,
+    /// Read this column of --data as a field, as in --column prompt=task; may be repeated. The fields
+    /// are prompt, answer, chosen, rejected, system, context, messages and text.
+    #[arg(long = "column", value_name = "FIELD=NAME", value_parser = column, conflicts_with = "tokens", help_heading = DATA)]
+    pub(crate) columns: Vec<(String, String)>,
+    /// Train answers as plain continuations of their prompts, without applying the chat template.
+    #[arg(long, conflicts_with = "tokens", help_heading = DATA)]
+    pub(crate) raw: bool,
     /// Train on one fixed batch of token ids instead of --data. The file has one id per line, batch
     /// × sequence + 1 in total.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
@@ -138,7 +145,7 @@ pub(crate) struct TrainOptions {
     #[arg(long, overrides_with = "recompute", help_heading = MODEL)]
     pub(crate) no_recompute: bool,
     /// Divide the tokens into shards of this size, which machines fetch as they need them. Data of more than
-    /// 256 MiB is always divided [default: 8MiB].
+    /// 256 MiB is always divided, except in DPO and GRPO [default: 8MiB].
     #[arg(long, value_name = "SIZE", value_parser = matrixai_client::sizes::bytes, conflicts_with = "tokens", help_heading = DATA)]
     pub(crate) shard_size: Option<u64>,
 
@@ -277,11 +284,21 @@ pub(crate) struct GenerateArgs {
     pub(crate) device: Option<DeviceChoice>,
 }
 
+/// Splits a value of `--column` into the field and the name of its column.
+fn column(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((field, name)) => Ok((field.to_owned(), name.to_owned())),
+        None => Err("write the field before the column's name, as in prompt=task".to_owned()),
+    }
+}
+
 impl From<TrainOptions> for LanguageOptions {
     fn from(options: TrainOptions) -> Self {
         // The pattern is exhaustive, so that a new option cannot be forgotten here.
         let TrainOptions {
             data,
+            columns,
+            raw,
             tokens,
             sequence,
             held_back: validation_fraction,
@@ -340,6 +357,8 @@ impl From<TrainOptions> for LanguageOptions {
         Self {
             data: data.next(),
             more_data: data.collect(),
+            columns,
+            raw,
             shard_size,
             tokens,
             sequence,

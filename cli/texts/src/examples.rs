@@ -97,7 +97,9 @@ impl Tokenized {
                 [&mut chosen, &mut rejected].into_iter().for_each(|ids| ids.truncate(sequence + 1));
                 let common = chosen.iter().zip(&rejected).take_while(|(a, b)| a == b).count();
                 let answer_start = |mask: &[bool]| match passage {
-                    Passage::Chat(_) => mask.iter().take_while(|counts| !**counts).count(),
+                    Passage::Chat(_) | Passage::Continuation { .. } => {
+                        mask.iter().take_while(|counts| !**counts).count()
+                    }
                     Passage::Prose(_) | Passage::Text(_) => common,
                 };
                 let prompt =
@@ -124,6 +126,9 @@ impl Tokenized {
     ) -> Result<(Vec<u32>, Vec<bool>)> {
         let tokens = match (passage, template) {
             (Passage::Prose(text) | Passage::Text(text), _) => tokenize_text(text, tokenizer),
+            (Passage::Continuation { prompt, answer }, _) => {
+                tokenize_continuation(prompt, answer, tokenizer)
+            }
             (Passage::Chat(chat), Some(template)) => {
                 self.tokenize_chat(chat, position, template, tokenizer)
             }
@@ -260,6 +265,19 @@ fn tokenize_text(text: &str, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>
         ids.extend(tokenizer.eos_ids().first());
     }
     Ok(with_full_loss_mask(ids))
+}
+
+/// Tokenizes a prompt and its answer as one text. A token that spans both counts as the answer's.
+fn tokenize_continuation(
+    prompt: &str,
+    answer: &str,
+    tokenizer: &mut ModelTokenizer,
+) -> Result<(Vec<u32>, Vec<bool>)> {
+    let (ids, mut loss_mask) = tokenize_text(&format!("{prompt}{answer}"), tokenizer)?;
+    let prompt_ids = tokenizer.encode_text(prompt)?;
+    let common = ids.iter().zip(&prompt_ids).take_while(|(a, b)| a == b).count();
+    loss_mask[..common].fill(false);
+    Ok((ids, loss_mask))
 }
 
 /// Tokenizes a rendered chat up to the end of its last answer, and builds its loss mask. The whole

@@ -9,6 +9,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError},
     fields::{Field, Fields},
     json::Json,
+    layout::DataLayout,
     messages::{self, decoded, is_message},
     records::{ASSISTANT, Chat, ChatMessage, Passage, SYSTEM, USER},
     report::DataReport,
@@ -28,7 +29,7 @@ pub(crate) const SYSTEM_KEYS: &[&str] =
 const HISTORY_KEYS: &[&str] = &["history", "chathistory"];
 /// The fields that form the question, which are joined in this order.
 pub(crate) const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
-const CONTEXT_KEYS: &[&str] = &["input", "context"];
+pub(crate) const CONTEXT_KEYS: &[&str] = &["input", "context"];
 /// These fields supply the question only if no other field does, because `user` may also be a user
 /// id.
 pub(crate) const OTHER_PROMPT_KEYS: &[&str] = &[
@@ -57,8 +58,18 @@ pub(crate) const COMPLETION_KEYS: &[&str] = &[
     "bot",
 ];
 /// The fields that hold the better and the worse answer of a preference pair.
-pub(crate) const CHOSEN_KEYS: &[&str] =
-    &["chosen", "chosenresponse", "responsechosen", "textchosen", "preferred", "preferredoutput"];
+pub(crate) const CHOSEN_KEYS: &[&str] = &[
+    "chosen",
+    "chosenresponse",
+    "responsechosen",
+    "textchosen",
+    "preferred",
+    "preferredoutput",
+    "chosenmessages",
+    "chosenanswer",
+    "chosencompletion",
+    "chosenoutput",
+];
 pub(crate) const REJECTED_KEYS: &[&str] = &[
     "rejected",
     "rejectedresponse",
@@ -66,6 +77,10 @@ pub(crate) const REJECTED_KEYS: &[&str] = &[
     "textrejected",
     "dispreferred",
     "nonpreferredoutput",
+    "rejectedmessages",
+    "rejectedanswer",
+    "rejectedcompletion",
+    "rejectedoutput",
 ];
 pub(crate) const TEXT_KEYS: &[&str] = &["text"];
 /// The fields that identify a row, in order of preference.
@@ -112,10 +127,11 @@ pub(crate) fn message_list<'f, 'a>(fields: &'f Fields<'a>) -> Option<&'f Field<'
 /// is `None`.
 pub(crate) fn passage(
     example: &Json,
+    layout: &DataLayout,
     position: ExamplePosition,
     report: &mut DataReport,
 ) -> Result<Option<Passage>> {
-    let outcome = match (Fields::of(example), example) {
+    let outcome = match (layout.fields(example), example) {
         (Some(fields), _) => of_fields(&fields, position, report)?,
         (None, Json::List(items)) if items.first().is_some_and(is_message) => {
             let messages = messages::list("messages", example, report)?;
@@ -155,7 +171,8 @@ fn of_fields(
         _ if fields.is_blank() => Err(EMPTY),
         _ if listed.is_none() && !known.iter().any(|keys| fields.has(keys)) => {
             return Err(TextError::new(format!(
-                "an example needs {SUPPORTED_FIELDS}, and this one has: {}",
+                "an example needs {SUPPORTED_FIELDS}, and this one has: {}. Other columns can be \
+                 named with --column prompt=NAME --column answer=NAME",
                 fields.names()
             )));
         }
@@ -276,15 +293,15 @@ fn question<'f, 'a>(
 }
 
 /// Reads a prompt or a completion, which is a text for `role`, a single message or a list of
-/// messages.
+/// messages. A prompt may also be an object with such a list.
 pub(crate) fn turns(
     role: &'static str,
     field: &Field<'_>,
     report: &mut DataReport,
 ) -> Result<Vec<ChatMessage>> {
-    match field.value {
-        Json::List(items) if items.first().is_some_and(is_message) => {
-            messages::list(field.name, field.value, report)
+    match messages::in_object(field.value).filter(|_| role == USER).unwrap_or(field.value) {
+        list @ Json::List(items) if items.first().is_some_and(is_message) => {
+            messages::list(field.name, list, report)
         }
         one if is_message(one) => {
             messages::list(field.name, &Json::List(vec![one.clone()]), report)

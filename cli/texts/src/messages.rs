@@ -4,7 +4,9 @@
 use crate::{
     error::{Result, TextError, quoted},
     fields::{Field, Fields, normalise_key},
+    formats::CHAT_KEYS,
     json::{Json, Style},
+    python,
     records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
     report::DataReport,
 };
@@ -67,11 +69,19 @@ pub(crate) fn is_message(value: &Json) -> bool {
     })
 }
 
-/// Parses a string that holds a JSON list or object, since tables can store nested values only as
-/// text. Other values are returned unchanged.
+/// Returns the list of messages in an object such as `{"messages": [...]}`.
+pub(crate) fn in_object(value: &Json) -> Option<&Json> {
+    let fields = Fields::of(value)?;
+    let list = fields.first_non_blank(CHAT_KEYS)?.value;
+    matches!(list, Json::List(items) if items.first().is_some_and(is_message)).then_some(list)
+}
+
+/// Parses a string that holds a list or an object in JSON or in Python's notation, since tables can
+/// store nested values only as text. Other values are returned unchanged.
 pub(crate) fn decoded(value: &Json) -> Cow<'_, Json> {
     let text = value.as_str().filter(|text| text.trim_start().starts_with(['[', '{']));
-    text.and_then(|text| Json::parse(text).ok()).map_or(Cow::Borrowed(value), Cow::Owned)
+    text.and_then(|text| Json::parse(text).ok().or_else(|| python::parse(text)))
+        .map_or(Cow::Borrowed(value), Cow::Owned)
 }
 
 /// Reads the field `name`, which is a list of messages or of turns with a question and an answer.

@@ -110,7 +110,7 @@ pub fn read_part<T>(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::datafile::DataFile;
+    use crate::{datafile::DataFile, layout::DataLayout};
 
     #[test]
     fn a_cut_at_any_line_gives_the_examples_and_positions_of_the_whole_file() {
@@ -121,7 +121,7 @@ mod tests {
             (table, "csv"),
         ] {
             let read = |content: &DataContent, offset: usize| -> Vec<String> {
-                let records = DataFile::of_part(content).unwrap().records;
+                let records = DataFile::of_part(content, &DataLayout::default()).unwrap().records;
                 records
                     .iter()
                     .map(|of| format!("{} {:?}", of.position.shifted(offset, None), of.passage))
@@ -153,7 +153,7 @@ mod tests {
     fn an_error_names_the_line_of_the_file() {
         let (content, offset) =
             PartFormat::JsonLines.content("{\"text\": \"a\"}\n{\"text\": \n", 1000);
-        let error = read_part(content, offset, DataFile::of_part).unwrap_err();
+        let error = read_part(content, offset, |of| DataFile::of_part(of, &DataLayout::default())).unwrap_err();
         assert!(error.to_string().starts_with("line 1002: "), "{error}");
     }
 }

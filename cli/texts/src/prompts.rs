@@ -83,7 +83,7 @@ impl PromptFile {
                     report.format = "JSON with requests in OpenAI's batch format";
                     (None, RowPrompt::Request(text))
                 }
-                None => read_row(example, selection, &mut has_column, report)
+                None => read_row(example, Fields::of(example), selection, &mut has_column, report)
                     .map_err(|error| error.at(position))?,
             };
             if names.is_none() {
@@ -139,15 +139,16 @@ fn request_prompt(line: &str) -> Option<String> {
 }
 
 /// Returns a row's id and prompt. `has_column` is set once a row has had a known place for its
-/// prompt, after which an unknown field is no longer taken for one.
+/// prompt, after which an unknown field is no longer taken for one. `fields` are those of `example`.
 pub(crate) fn read_row(
     example: &Json,
+    fields: Option<Fields<'_>>,
     selection: PromptSelection<'_>,
     has_column: &mut bool,
     report: &mut DataReport,
 ) -> Result<(Option<String>, RowPrompt)> {
     let (mut id, mut chat) = (None, Chat::default());
-    match (Fields::of(example), example) {
+    match (fields, example) {
         (Some(mut fields), _) => {
             let text = |id: &Json| {
                 id.as_str().map_or_else(|| id.to_text(&Style::default()), str::to_owned)

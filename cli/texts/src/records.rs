@@ -37,6 +37,8 @@ pub enum Passage {
     /// A single example in which only the answers contribute to the loss. Its last message is an
     /// answer.
     Chat(Chat),
+    /// A single example without a chat template, in which only the answer contributes to the loss.
+    Continuation { prompt: String, answer: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

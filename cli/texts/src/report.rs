@@ -36,6 +36,8 @@ pub struct DataReport {
     pub notes: Vec<String>,
     /// The beginning of the first prompt or text.
     pub first_prompt: Option<String>,
+    /// The correct answers of the first prompt, if a reward compares completions with them.
+    pub first_answers: Vec<String>,
 }
 
 /// A description of how a data file was read, for a plan, a result and their JSON.
@@ -49,6 +51,9 @@ pub struct InputSummary {
     pub ignored_columns: Vec<String>,
     /// The first prompt or text. Long messages are shortened, and those of a chat have their roles.
     pub first_prompt: Option<String>,
+    /// The beginnings of the first prompt's correct answers, if a reward of GRPO reads them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub first_answers: Vec<String>,
     pub notes: Vec<String>,
 }
 
@@ -108,6 +113,7 @@ impl DataReport {
             columns: self.used.to_list(),
             ignored_columns: self.unread.to_list(),
             first_prompt: self.first_prompt.clone(),
+            first_answers: self.first_answers.clone(),
             notes: self.notes.clone(),
         }
     }
@@ -133,6 +139,9 @@ impl InputSummary {
         lines.extend(
             self.first_prompt.iter().map(|of| ("Prompt 1", format!("\"{}\"", literal(of)))),
         );
+        let answers: Vec<String> =
+            self.first_answers.iter().map(|of| format!("\"{}\"", literal(of))).collect();
+        lines.extend((!answers.is_empty()).then(|| ("Answer 1", answers.join(" or "))));
         lines.into_iter().map(|(label, text)| (label, escaped(&text))).collect()
     }
 }

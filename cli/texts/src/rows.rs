@@ -2,9 +2,11 @@
 
 use crate::{
     error::{ExamplePosition, Result, TextError, quoted},
+    fields::normalise_key,
+    formats,
     header::{self, NamedHeader, SAMPLE_ROWS, TableRow},
     json::Json,
-    messages::{decoded, is_message},
+    messages::{self, decoded, is_message},
     report::DataReport,
 };
 use matrixai_tables::JsonRows;
@@ -15,11 +17,13 @@ pub(crate) type ExampleSink<'a> =
 
 /// The separator of a single column, whose commas belong to its text. No text contains this byte.
 const NO_SEPARATOR: u8 = 0;
+/// The name of the format that spreadsheets write where the comma is the decimal sign.
+pub(crate) const SEMICOLONS: &str = "CSV with semicolons";
 /// The separators in ascending order of preference, with the names of their formats.
 const SEPARATORS: [(u8, &str); 5] = [
     (b'|', "CSV with vertical bars"),
     (b'\t', "TSV"),
-    (b';', "CSV with semicolons"),
+    (b';', SEMICOLONS),
     (b',', "CSV"),
     (NO_SEPARATOR, "CSV with one column"),
 ];
@@ -42,10 +46,13 @@ pub(crate) fn is_table(text: &str, column: Option<&str>) -> bool {
     })
 }
 
-/// Returns the separator of a table whose first line names known columns.
+/// Returns the separator of a table whose first line is its header.
 pub(crate) fn leading_header(text: &str) -> Option<u8> {
-    named_header(&samples(text), None)
-        .filter(|(sample, found)| sample.rows[found.index].number == 1)
+    let samples = samples(text);
+    let named = named_header(&samples, None).map(|(sample, found)| (sample, found.index));
+    named
+        .or_else(|| shaped_header(&samples))
+        .filter(|(sample, index)| sample.rows[*index].number == 1)
         .map(|(sample, _)| sample.separator)
 }
 
@@ -59,10 +66,7 @@ pub(crate) fn read_delimited(
     let samples = samples(text);
     let [.., single_column] = &samples;
     let named = named_header(&samples, column).or_else(|| named_header(&samples, None));
-    let shaped = || {
-        let found = samples.iter().filter_map(|of| Some((of, header::by_shape(&of.rows)?)));
-        found.max_by_key(|(sample, index)| sample.rows[*index].cells.len())
-    };
+    let shaped = || shaped_header(&samples);
     let (sample, header) = match named.map(|(of, found)| (of, found.index)).or_else(shaped) {
         Some((sample, index)) => (sample, Some(index)),
         None => (single_column, header::of_single_column(&single_column.rows)),
@@ -157,11 +161,13 @@ fn read_rows(
     Ok(())
 }
 
-/// Returns a row as an example, after decoding any cell that holds messages as JSON text.
+/// Returns a row as an example, after decoding any cell that holds messages as text.
 fn example(mut cells: Vec<(String, Json)>) -> Json {
-    for (_, cell) in cells.iter_mut().filter(|(_, cell)| cell.as_str().is_some()) {
+    for (name, cell) in cells.iter_mut().filter(|(_, cell)| cell.as_str().is_some()) {
         let value = decoded(cell);
-        if matches!(&*value, Json::List(items) if items.first().is_some_and(is_message)) {
+        if matches!(&*value, Json::List(items) if items.first().is_some_and(is_message))
+            || messages::in_object(&value).is_some() && formats::is_prompt_key(&normalise_key(name))
+        {
             *cell = value.into_owned();
         }
     }
@@ -182,6 +188,12 @@ fn named_header<'a>(
 ) -> Option<(&'a Sample, NamedHeader)> {
     let found = samples.iter().filter_map(|of| Some((of, header::by_names(&of.rows, column)?)));
     found.max_by_key(|(sample, found)| (found.score, sample.rows[found.index].cells.len()))
+}
+
+/// Returns the widest header that any separator gives to a table with unknown names.
+fn shaped_header(samples: &[Sample]) -> Option<(&Sample, usize)> {
+    let found = samples.iter().filter_map(|of| Some((of, header::by_shape(&of.rows)?)));
+    found.max_by_key(|(sample, index)| sample.rows[*index].cells.len())
 }
 
 /// Splits a text with LF line endings into its non-blank rows.

@@ -154,6 +154,7 @@ fn words(records: &[TextRecord]) -> Result<(BTreeMap<String, u64>, usize)> {
     for record in records {
         match &record.passage {
             Passage::Prose(text) | Passage::Text(text) => count(text),
+            Passage::Continuation { prompt, answer } => count(&format!("{prompt}{answer}")),
             Passage::Chat(chat) => {
                 // The tokenizer's word counts include the role prefixes that the plain chat
                 // template writes.

@@ -4,24 +4,25 @@
 use crate::{
     answers,
     content::DataContent,
+    correct_answers, decimal_comma,
     error::{ExamplePosition, Result, TextError},
     examples::Tokenized,
-    fields::{Field, Fields},
-    formats::{self, COMPLETION_KEYS, NO_QUESTION},
+    fields::Fields,
+    formats::{COMPLETION_KEYS, NO_QUESTION},
     json::{Json, Style},
-    messages::{self, decoded, is_message},
+    layout::{DataLayout, needs_template},
     prompts::{PromptSelection, RowPrompt, read_row},
-    records::{ASSISTANT, Chat, USER},
+    records::{Chat, USER},
     report::{DataReport, Names, excerpt, transcript},
+    rows::SEMICOLONS,
     template::on_large_stack,
     tokenizer::ModelTokenizer,
 };
 use matrixai_language::tokens::{PromptRecord, RewardData, TOKEN_BYTES_MAX};
 use matrixai_rewards::{RewardRule, Rewards};
 
-/// The fields that hold a prompt's correct answers, which take precedence over [`COMPLETION_KEYS`].
-const ANSWER_KEYS: &[&str] =
-    &["answer", "answers", "groundtruth", "finalanswer", "expected", "label"];
+/// The maximum number of a prompt's correct answers that the plan shows.
+const SHOWN_ANSWERS_MAX: usize = 4;
 const UNSUITABLE: &str = "without an answer that the rewards can use";
 
 /// The prompts of a file, with a report on how they were read.
@@ -29,6 +30,8 @@ const UNSUITABLE: &str = "without an answer that the rewards can use";
 pub struct TaskFile {
     pub tasks: Vec<PromptTask>,
     pub report: DataReport,
+    /// The field names of the first row, for the error message if no prompt is usable.
+    first_names: Option<Names>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +42,8 @@ pub struct PromptTask {
     /// The row as JSON text if a reward program reads it, and otherwise empty.
     json: String,
     title: String,
+    /// Whether the prompt is one text that the model continues without a chat template.
+    is_raw: bool,
 }
 
 impl TaskFile {
@@ -46,34 +51,68 @@ impl TaskFile {
     ///
     /// # Errors
     /// Names the line or row that is malformed, and fails if no prompt is left.
-    pub fn of(content: &DataContent, rewards: &Rewards) -> Result<Self> {
+    pub fn of(content: &DataContent, rewards: &Rewards, layout: &DataLayout) -> Result<Self> {
+        let file = Self::of_part(content, rewards, layout)?;
+        if !file.tasks.is_empty() {
+            return Ok(file);
+        }
+        let names = file.first_names.filter(|names| !names.is_empty());
+        let names = names.map(|names| format!(", and the first row has: {names}"));
+        let has_prompts = file.report.left_out.iter().any(|(reason, _)| *reason == UNSUITABLE);
+        let (needed, field) = match has_prompts {
+            true => (
+                "the rewards `exact` and `number` need a column `answer`, which for `number` has a number",
+                "answer",
+            ),
+            false => (
+                "it has no prompts, which belong in a column `prompt`, `question` or `messages`",
+                "prompt",
+            ),
+        };
+        Err(TextError::new(format!(
+            "{needed}{}. Another column can be named with --column {field}=NAME",
+            names.unwrap_or_default()
+        )))
+    }
+
+    /// Works like [`TaskFile::of`] for a part of a file, in which every prompt may be left out.
+    ///
+    /// # Errors
+    /// Names the line or row that is malformed.
+    pub fn of_part(content: &DataContent, rewards: &Rewards, layout: &DataLayout) -> Result<Self> {
         let rules = || rewards.list().iter().map(|reward| &reward.rule);
         let has_programs =
             rules().any(|rule| matches!(rule, RewardRule::Module(_) | RewardRule::Command(_)));
         let compares = rules().any(|rule| !rule.suits(&[]));
-        let (mut file, mut has_column, mut names) = (Self::default(), false, None);
-        let Self { tasks, report } = &mut file;
-        content.for_each_example(None, report, &mut |example, position, report| {
-            let row = read_row(example, PromptSelection::default(), &mut has_column, report);
+        let compares_numbers =
+            rules().any(|rule| !rule.suits(&[]) && !matches!(rule, RewardRule::Exact));
+        let (mut file, mut has_column) = (Self::default(), false);
+        let Self { tasks, report, first_names } = &mut file;
+        let (mut read, mut completions) = (Vec::<(PromptTask, bool)>::new(), Names::default());
+        let column = layout.header_column();
+        content.for_each_example(column, report, &mut |example, position, report| {
+            let selection = PromptSelection::default();
+            let row = read_row(example, layout.fields(example), selection, &mut has_column, report);
             let (_, prompt) = row.map_err(|error| error.at(position))?;
-            let fields = Fields::of(example);
-            names.get_or_insert_with(|| fields.as_ref().map(Fields::names).unwrap_or_default());
+            let fields = layout.fields(example);
+            first_names
+                .get_or_insert_with(|| fields.as_ref().map(Fields::names).unwrap_or_default());
             let RowPrompt::Chat(prompt) = prompt else {
                 report.leave_out(NO_QUESTION, position);
                 return Ok(());
             };
-            let answers =
-                fields.iter().filter(|_| compares).flat_map(answers_of).collect::<Vec<_>>();
-            if !rules().all(|rule| rule.suits(&Vec::from_iter(answers.iter().map(String::as_str))))
-            {
-                report.leave_out(UNSUITABLE, position);
-                return Ok(());
+            if layout.is_raw && prompt.plain_prompt().is_none() {
+                return Err(needs_template().at(position));
             }
-            let used = fields
-                .iter()
-                .flat_map(Fields::iter)
-                .filter(|field| has_programs || field.is_used());
-            used.for_each(|field| report.used.add(field.name));
+            let mut answers = Vec::new();
+            if let Some(fields) = &fields {
+                if compares {
+                    answers = correct_answers::of_row(fields).map_err(|of| of.at(position))?;
+                }
+                let used = fields.iter().filter(|field| has_programs || field.is_used());
+                used.for_each(|field| report.used.add(field.name));
+                fields.all(COMPLETION_KEYS).for_each(|field| completions.add(field.name));
+            }
             let json = match example {
                 _ if !has_programs => String::new(),
                 Json::Object(_) => example.to_text(&Style::default()),
@@ -81,66 +120,57 @@ impl TaskFile {
             };
             let question = prompt.messages.iter().rfind(|message| message.role == USER);
             let title = question.map(|message| excerpt(&message.content)).unwrap_or_default();
-            tasks.push(PromptTask { position, prompt, answers, json, title });
+            let task = PromptTask { position, prompt, answers, json, title, is_raw: layout.is_raw };
+            read.push((task, report.format == SEMICOLONS));
             Ok(())
         })?;
+        let mut numbers: Vec<&mut String> = Vec::new();
+        for (task, has_semicolons) in &mut read {
+            if compares_numbers && *has_semicolons {
+                numbers.extend(task.answers.iter_mut());
+            }
+        }
+        if decimal_comma::normalise(numbers) {
+            report.note("The answers are read with a decimal comma, as the table has semicolons.");
+        }
+        for (task, _) in read {
+            let answers: Vec<&str> = task.answers.iter().map(String::as_str).collect();
+            if rules().all(|rule| rule.suits(&answers)) {
+                tasks.push(task);
+            } else {
+                report.leave_out(UNSUITABLE, task.position);
+            }
+        }
         report.unread.remove(&report.used);
-        report.as_json = Names::default();
-        report.first_prompt = tasks.first().map(|task| transcript(&task.prompt.messages));
-        let names = names
-            .filter(|names| !names.is_empty())
-            .map(|names| format!(", and the first row has: {names}"));
-        let needed = match report.left_out.iter().any(|(reason, _)| *reason == UNSUITABLE) {
-            _ if !tasks.is_empty() => return Ok(file),
-            true => {
-                "the rewards `exact` and `number` need a column `answer`, which for `number` has a number"
-            }
-            false => {
-                "it has no prompts, which belong in a column `prompt`, `question` or `messages`"
-            }
-        };
-        Err(TextError::new(format!("{needed}{}", names.unwrap_or_default())))
+        // Reading a prompt also turns the completion into text, but that text is discarded.
+        report.as_json.remove(&completions);
+        if let Some(first) = tasks.first() {
+            report.first_prompt = Some(transcript(&first.prompt.messages));
+            report.first_answers =
+                first.answers.iter().take(SHOWN_ANSWERS_MAX).map(|of| excerpt(of)).collect();
+        }
+        Ok(file)
     }
 }
 
-/// Returns the correct answers of a row, and marks their field as used.
-fn answers_of(fields: &Fields<'_>) -> Vec<String> {
-    let report = &mut DataReport::default();
-    let last_answer = |field: &Field<'_>, report: &mut DataReport| {
-        let mut listed = messages::list(field.name, field.value, report).ok()?;
-        listed.pop().filter(|last| last.role == ASSISTANT).map(|last| last.content)
-    };
-    // verl's data sets keep the answer in an object.
-    let nested = fields
-        .first_non_blank(&["rewardmodel"])
-        .and_then(|of| Some((of, of.value.get("ground_truth")?)));
-    let direct =
-        [ANSWER_KEYS, COMPLETION_KEYS].iter().find_map(|keys| fields.first_non_blank(keys));
-    let Some((field, value)) = direct.map(|field| (field, field.value)).or(nested) else {
-        return formats::message_list(fields)
-            .and_then(|field| last_answer(field, report))
-            .into_iter()
-            .collect();
-    };
-    field.take();
-    let values = match value {
-        Json::List(items) if items.first().is_some_and(is_message) => {
-            return last_answer(field, report).into_iter().collect();
+impl PromptTask {
+    /// Returns a copy for [`reward_data`], which does not need the messages.
+    pub(crate) fn without_prompt(&self) -> Self {
+        Self {
+            position: self.position,
+            prompt: Chat::default(),
+            answers: self.answers.clone(),
+            json: self.json.clone(),
+            title: self.title.clone(),
+            is_raw: self.is_raw,
         }
-        Json::List(items) => items.as_slice(),
-        // Tables hold a list as JSON text, which may also be the one correct answer.
-        Json::String(_) if field.key == "answers" => match decoded(value).into_owned() {
-            Json::List(items) => return texts(field.name, &items, report),
-            _ => std::slice::from_ref(value),
-        },
-        one => std::slice::from_ref(one),
-    };
-    texts(field.name, values, report)
-}
+    }
 
-fn texts(name: &str, values: &[Json], report: &mut DataReport) -> Vec<String> {
-    let filled = values.iter().filter(|value| !value.is_blank());
-    filled.filter_map(|value| messages::text(name, value, report).ok()).collect()
+    /// Returns the size of the prompt's record in a dataset, including the separators of its fields.
+    pub(crate) fn record_bytes(&self) -> usize {
+        let answers: usize = self.answers.iter().map(|answer| answer.len() + 1).sum();
+        self.json.len() + 1 + self.title.len() + answers
+    }
 }
 
 impl Tokenized {
@@ -160,13 +190,17 @@ impl Tokenized {
             tokenizer.add_answer_eos(&template);
             for task in tasks {
                 let Chat { messages, tools } = &task.prompt;
-                let tokens = template.render(messages, tools, true).and_then(|text| {
-                    answers::check_complete(messages, tools, &template, true)?;
-                    tokenizer.encode_with_offsets(&text)
-                });
+                let tokens: Result<Vec<u32>> = match task.prompt.plain_prompt() {
+                    Some(text) if task.is_raw => tokenizer.encode_text(text),
+                    _ => template.render(messages, tools, true).and_then(|text| {
+                        answers::check_complete(messages, tools, &template, true)?;
+                        let tokens = tokenizer.encode_with_offsets(&text)?;
+                        Ok(tokens.into_iter().map(|(id, _)| id).collect())
+                    }),
+                };
                 let tokens = tokens.map_err(|error| error.at(task.position))?;
                 if (1..=tokens_max).contains(&tokens.len()) {
-                    let unmasked = tokens.into_iter().map(|(id, _)| (id, false));
+                    let unmasked = tokens.into_iter().map(|id| (id, false));
                     all.examples.push(unmasked.chain([(0, true)]).unzip());
                     kept.push(task);
                 } else {

@@ -9,6 +9,7 @@ mod families;
 mod formats;
 mod gguf;
 mod key_order;
+mod layouts;
 mod post_training;
 mod prompts;
 mod settings;

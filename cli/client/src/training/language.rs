@@ -15,6 +15,7 @@ mod metadata;
 mod objective;
 mod options;
 mod planning;
+mod post_training;
 mod preparation;
 mod pretrained;
 mod proposal;

@@ -5,6 +5,7 @@ use crate::{
     ExamplePosition,
     content::{self, DataContent},
     datafile::DataFile,
+    layout::DataLayout,
     records::{Chat, ChatMessage, Passage},
     report::DataReport,
     rows,
@@ -88,7 +89,7 @@ fn examples_report_their_position_in_any_encoding() {
             DataFile::of(&DataContent::Rows(matrixai_tables::JsonRows {
                 lines: "\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n".to_owned(),
                 ..Default::default()
-            })),
+            }), &DataLayout::default()),
             ExamplePosition::Row(2),
         ),
     ] {

@@ -2,7 +2,7 @@
 
 use super::tokenizer;
 use crate::{
-    content::DataContent, datafile::DataFile, examples::Tokenized, records::Passage,
+    content::DataContent, datafile::DataFile, examples::Tokenized, layout::DataLayout, records::Passage,
     scratch::EOS_ID, tasks::TaskFile,
 };
 use matrixai_rewards::{ONE_E6, RewardRule, Rewards, WeightedReward};
@@ -10,6 +10,14 @@ use serde_json::{Value, json};
 
 fn content(text: &str) -> DataContent {
     DataContent::detect(text.to_owned(), "", None).unwrap()
+}
+
+fn has_pairs(text: &str) -> bool {
+    DataFile::has_pairs(&content(text), &DataLayout::default())
+}
+
+fn pairs(text: &str) -> Result<DataFile, crate::TextError> {
+    DataFile::of_pairs(&content(text), &DataLayout::default())
 }
 
 /// Writes a chat's messages as `role:content`, with brackets around those that are trained on.
@@ -30,7 +38,7 @@ fn chat(texts: &[&str]) -> Value {
 
 fn tasks(text: &str, rule: RewardRule) -> Result<TaskFile, crate::TextError> {
     let rewards = Rewards::new(vec![WeightedReward { weight_e6: ONE_E6, rule }], None).unwrap();
-    TaskFile::of(&content(text), &rewards)
+    TaskFile::of(&content(text), &rewards, &DataLayout::default())
 }
 
 #[test]
@@ -53,10 +61,24 @@ fn every_layout_gives_the_same_pair() {
         r#"{"prompt":"\n\nHuman: Q1\n\nAssistant: A1\n\nHuman: Q2\n\nAssistant:","chosen":"yes","rejected":"no"}"#,
         r#"{"input":{"messages":[["Q1","A1"],["user","Q2"]]},"preferred_output":[{"role":"assistant","content":"yes"}],
             "non_preferred_output":[{"role":"assistant","content":"no"}]}"#,
+        &json!({ "messages": chosen, "rejected_response": "no" }).to_string(),
+        &json!({ "messages": chosen, "rejected_messages": rejected }).to_string(),
+        r#"{"history":[["Q1","A1"]],"query":"Q2","response":"yes","rejected_response":"no"}"#,
+        &json!({ "chosen": { "messages": chosen }, "rejected": { "messages": rejected } })
+            .to_string(),
+        &json!({ "prompt": { "messages": prompt }, "chosen": { "content": "yes" }, "rejected": no })
+            .to_string(),
+        &json!({ "prompt": prompt, "chosen": { "choices": [{ "message": yes[0] }] }, "rejected": no })
+            .to_string(),
+        &json!({ "chosen": chosen.to_string(), "rejected": rejected.to_string() }).to_string(),
+        r#"{"chosen":[["Q1","A1"],["Q2","yes"]],"rejected":[["Q1","A1"],["Q2","no"]]}"#,
+        &format!("chosen,rejected\n{},{}\n", cell(&chosen), cell(&rejected)).replace("\"\"", "'"),
+        r#"{"prompt":"\n\nHuman: Q1\n\nAssistant: A1\n\nHuman: Q2\n\nAssistant:","chosen":" yes","rejected":" no"}"#,
+        r#"{"prompt":"Human: Q1\n\nAssistant: A1\n\nHuman: Q2","chosen":"\n\nAssistant: yes","rejected":" no"}"#,
         "history,Prompt,Chosen,Rejected\n\"[[\"\"Q1\"\",\"\"A1\"\"]]\",Q2,yes,no\n",
     ] {
-        assert!(DataFile::has_pairs(&content(text)), "{text}");
-        let file = DataFile::of_pairs(&content(text)).unwrap();
+        assert!(has_pairs(text), "{text}");
+        let file = pairs(text).unwrap();
         assert_eq!(
             [&file.records[0].passage, &file.rejected[0]].map(outline),
             ["yes", "no"].map(|answer| format!("user:Q1 assistant:A1 user:Q2 [{answer}]")),
@@ -71,7 +93,7 @@ fn unusable_pairs_are_reported_with_their_lines() {
         {"prompt":"Q","chosen":"a","rejected":"a"}
         {"prompt":"Q","chosen":"a","rejected":null}
         {"chosen":"Human: Q\n\nAssistant: a","rejected":"Human: R\n\nAssistant: b"}"#;
-    let file = DataFile::of_pairs(&content(text)).unwrap();
+    let file = pairs(text).unwrap();
     let reasons: Vec<_> =
         file.report.left_out.iter().map(|(why, at)| format!("{why}: {at}")).collect();
     assert_eq!((file.records.len(), reasons.len()), (1, 3), "{reasons:?}");
@@ -83,13 +105,11 @@ fn unusable_pairs_are_reported_with_their_lines() {
             "{reason}"
         );
     }
-    assert!(DataFile::has_pairs(&content(&format!(
-        "{{\"prompt\":\"Q\",\"chosen\":\"a\"}}\n{text}"
-    ))));
-    let plain = content(r#"{"prompt":"Q","completion":"a"}"#);
-    assert!(!DataFile::has_pairs(&plain));
+    assert!(has_pairs(&format!("{{\"prompt\":\"Q\",\"chosen\":\"a\"}}\n{text}")));
+    let plain = r#"{"prompt":"Q","completion":"a"}"#;
+    assert!(!has_pairs(plain));
     assert!(
-        DataFile::of_pairs(&plain).unwrap_err().to_string().contains("`chosen` and `rejected`")
+        pairs(plain).unwrap_err().to_string().contains("`chosen` and `rejected`")
     );
 }
 
@@ -102,7 +122,7 @@ fn both_answers_follow_one_prompt_and_end_with_the_eos_token() {
         ),
         (r#"{"chosen":"Who? Über","rejected":"Who? 🦊"}"#, ["Über", "🦊"]),
     ] {
-        let (file, mut tokenizer) = (DataFile::of_pairs(&content(text)).unwrap(), tokenizer(None));
+        let (file, mut tokenizer) = (pairs(text).unwrap(), tokenizer(None));
         let pairs =
             Tokenized::of_pairs((&file.records, &file.rejected), &mut tokenizer, 200).unwrap();
         let dataset = pairs.to_dataset(0, 0, [0; 32]).unwrap();
@@ -123,6 +143,11 @@ fn the_answer_of_a_prompt_is_found_in_every_layout_and_stays_out_of_the_prompt()
         r#"{"problem":"Q","answers":["42"]}"#,
         r#"{"prompt":[{"role":"user","content":"Q"}],"reward_model":{"ground_truth":"42","style":"rule"}}"#,
         r#"{"messages":[{"role":"user","content":"Q"},{"role":"assistant","content":"42"}]}"#,
+        r#"{"prompt":"Q","solution":"Because 41.","reward_model":{"ground_truth":"42"}}"#,
+        r#"{"prompt":"Q","reward_model":{"ground_truth":{"target":["42"]}}}"#,
+        r#"{"question":"Q","answers":{"text":["42"],"answer_start":[7]}}"#,
+        r#"{"question":"Q","answer":{"value":42,"aliases":[]}}"#,
+        "prompt,reward_model\nQ,\"{'ground_truth': {'target': array(['42'], dtype=object)}}\"\n",
         "Question,Ground Truth\nQ,42\n",
     ] {
         let [task] = &tasks(text, RewardRule::Number).unwrap().tasks[..] else { panic!("{text}") };
@@ -141,4 +166,45 @@ fn a_prompt_that_can_never_be_rewarded_is_left_out() {
     let error = tasks(bare, RewardRule::Exact).unwrap_err().to_string();
     assert!(error.contains("column `answer`") && error.contains("topic"), "{error}");
     assert_eq!(tasks(bare, RewardRule::Json).unwrap().tasks.len(), 1);
+}
+
+#[test]
+fn a_pair_that_has_lost_its_prompt_is_left_out() {
+    let text = r#"{"prompt":"Q","chosen":"a","rejected":"b"}
+        {"prompt":null,"chosen":"a","rejected":"b"}
+        {"prompt":"","chosen":"a","rejected":"b"}
+        {"system":"S","chosen":"a","rejected":"b"}"#;
+    let supervised = DataFile::of(&content(text), &DataLayout::default());
+    for file in [pairs(text).unwrap(), supervised.unwrap()] {
+        let [(reason, lines)] = &file.report.left_out[..] else { panic!("{file:?}") };
+        assert_eq!((file.records.len(), *reason), (1, "without a question"));
+        assert_eq!(lines.to_string(), "line 2, line 3, line 4");
+    }
+}
+
+#[test]
+fn a_flag_is_not_a_rejected_answer_and_a_damaged_chat_is_refused() {
+    assert!(!has_pairs(r#"{"prompt":"Q","completion":"a","rejected":false}"#));
+    let error = pairs("prompt,chosen,rejected\nQ,\"[{'role': 'user', 'cont...\",b\n").unwrap_err();
+    assert!(error.to_string().starts_with("line 2: `chosen` begins like a list"), "{error}");
+}
+
+#[test]
+fn the_plan_shows_the_first_answers_and_an_unknown_structure_is_refused() {
+    let text = r#"{"prompt":"Q","ground_truth":{"target":["Lyon","Lyons"]}}"#;
+    let lines = tasks(text, RewardRule::Exact).unwrap().report.summary().lines();
+    assert_eq!(lines.last(), Some(&("Answer 1", r#""Lyon" or "Lyons""#.to_owned())));
+    for answer in [r#"{"numbers":[1,2]}"#, "[[1,2],[3,4]]"] {
+        let text = format!(r#"{{"prompt":"Q","answer":{answer}}}"#);
+        let error = tasks(&text, RewardRule::Exact).unwrap_err().to_string();
+        assert!(error.starts_with("line 1: `answer` is a structure"), "{error}");
+        assert_eq!(tasks(&text, RewardRule::Json).unwrap().tasks.len(), 1);
+    }
+}
+
+#[test]
+fn a_decimal_comma_is_normalised_only_for_the_comparison_of_numbers() {
+    for (rule, answer) in [(RewardRule::Number, "1250.5"), (RewardRule::Exact, "1250,5")] {
+        assert_eq!(tasks("prompt;answer\nQ;1250,5\n", rule).unwrap().tasks[0].answers, [answer]);
+    }
 }

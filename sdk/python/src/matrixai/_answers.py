@@ -20,6 +20,8 @@ class InputSummary:
     first_prompt: str | None
     """The first prompt. Long messages are shortened, and those of a chat have their roles."""
     notes: tuple[str, ...]
+    first_answers: tuple[str, ...] = ()
+    """The correct answers of the first prompt, if a reward of GRPO reads them."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +114,8 @@ def input_of(value: Any) -> InputSummary | None:
     if found is None:
         return None
     columns, ignored, notes = (tuple(found[name]) for name in ("columns", "ignored_columns", "notes"))
-    return InputSummary(found["format"], columns, ignored, found["first_prompt"], notes)
+    answers = tuple(found.get("first_answers", ()))
+    return InputSummary(found["format"], columns, ignored, found["first_prompt"], notes, answers)
 
 
 def answer_of(value: Any) -> Answer:

@@ -22,8 +22,10 @@ use matrixai_protocol::{Hash, sha256};
 use matrixai_rewards::Rewards;
 use matrixai_tables::TEXT_BYTES_MAX;
 use matrixai_texts::{
+    TextError,
     content::DataContent,
     datafile::DataFile,
+    layout::DataLayout,
     records::{Passage, TextRecord},
     report::DataReport,
     stories,
@@ -56,7 +58,9 @@ pub(super) struct Corpus {
     pub(super) hash: Hash,
     pub(super) content: CorpusContent,
     pub(super) report: DataReport,
-    /// The files of data that is tokenized as a stream. `content` then has only its first examples.
+    pub(super) layout: DataLayout,
+    /// The files of data that is tokenized as a stream. `content` then has only its first examples, or
+    /// none in DPO and GRPO.
     pub(super) streamed: Option<Vec<SourceFile>>,
 }
 
@@ -71,12 +75,14 @@ impl Corpus {
             count => format!("{} and {} more", path.display(), count - 1),
         };
         let usage_error = |reason: String| Error::usage(format!("{title}: {reason}"));
+        let layout = DataLayout::new(&options.columns, options.raw)
+            .map_err(|error| Error::usage(error.to_string()))?;
         if options.tokens.is_some() {
             let (hash, bytes) =
                 reader.single_file(path, TEXT_BYTES_MAX)?.decompressed(TEXT_BYTES_MAX)?;
             let content = CorpusContent::Ids(unicode_text(bytes).map_err(usage_error)?);
             let report = DataReport { format: "token ids", ..DataReport::default() };
-            return Ok(Self { title, hash, content, report, streamed: None });
+            return Ok(Self { title, hash, content, report, layout, streamed: None });
         }
         let (origin, (DecodedFile { hash, content, .. }, notes)) = match title
             .strip_prefix(EXAMPLE_DATA)
@@ -93,74 +99,57 @@ impl Corpus {
                 )));
             }
             None => {
-                let is_supervised =
-                    objective::requested(options).is_none_or(|of| of == ObjectiveChoice::Sft);
-                let found = reader.training_files(
-                    &paths,
-                    if is_supervised { shards::DATA_BYTES_MAX } else { TEXT_BYTES_MAX },
-                )?;
+                let found = reader.training_files(&paths, shards::DATA_BYTES_MAX)?;
                 if options.shard_size.is_some() || is_large(&found.files) {
-                    return Self::streamed(title, found, options, reader);
+                    return Self::streamed(title, found, layout, options, reader);
                 }
                 ("", (reader.training_data(&found.files)?, found.notes))
             }
         };
-        let is_table = matches!(content, DataContent::Table(_) | DataContent::Rows(_));
-        let hint =
-            if is_table { "; to predict a column of a table, name it with --label" } else { "" };
-        let detected = || DataFile::has_pairs(&content).then_some(ObjectiveChoice::Dpo);
-        let (content, mut report) = match objective::requested(options).or_else(detected) {
-            Some(ObjectiveChoice::Grpo) => {
-                let rewards = rewards::load(&options.reward, reader)?;
-                let file = TaskFile::of(&content, &rewards)
-                    .map_err(|error| usage_error(error.to_string()))?;
-                (CorpusContent::Tasks(file.tasks, rewards), file.report)
-            }
-            Some(ObjectiveChoice::Dpo) => {
-                let file =
-                    DataFile::of_pairs(&content).map_err(|error| usage_error(error.to_string()))?;
-                (CorpusContent::Pairs(file.records, file.rejected), file.report)
-            }
-            Some(ObjectiveChoice::Sft) | None => {
-                let mut file = DataFile::of(&content)
-                    .map_err(|error| usage_error(format!("{error}{hint}")))?;
-                if DataFile::has_pairs(&content) {
-                    file.report.note("The rejected answers are not trained on, because the objective is not DPO.");
-                }
-                (CorpusContent::Records(file.records), file.report)
-            }
-        };
+        let content = layout.recognise(content).map_err(|error| usage_error(error.to_string()))?;
+        layout.check(&content).map_err(|error| usage_error(error.to_string()))?;
+        let (content, mut report) =
+            read_examples((title.as_str(), &content), &layout, options, reader)?;
         report.notes.splice(..0, notes);
-        Ok(Self { title: title + origin, hash, content, report, streamed: None })
+        Ok(Self { title: title + origin, hash, content, report, layout, streamed: None })
     }
 
-    /// Reads the beginning of large data, from which a new model's tokenizer learns.
+    /// Reads the beginning of large data, which decides the objective, and from which a new model's
+    /// tokenizer learns.
     fn streamed(
         title: String,
         SourceFiles { files, notes }: SourceFiles,
+        layout: DataLayout,
         options: &LanguageOptions,
         reader: &InputReader,
     ) -> Result<Self> {
         const BYTES: usize = 8 << 20;
         let (mut records, mut bytes, mut first_prompt) = (Vec::new(), 0, None);
+        let (mut post_training, mut first_answers) = (None, Vec::new());
         for part in DataStream::new(&files) {
             let part = part?;
             let file = &files[part.file];
             let (content, _, offset) = reader.decode_part(&part, file)?;
-            let detected =
-                || (bytes == 0 && DataFile::has_pairs(&content)).then_some(ObjectiveChoice::Dpo);
-            if objective::requested(options)
-                .or_else(detected)
-                .is_some_and(|of| of != ObjectiveChoice::Sft)
-            {
-                return Err(Error::usage(format!(
-                    "{title}: DPO and GRPO read at most {} MiB of data, and use no shards",
-                    TEXT_BYTES_MAX >> 20
-                )));
+            if bytes == 0 {
+                let name = file.name.display().to_string();
+                layout.check(&content).map_err(|error| Error::usage(format!("{name}: {error}")))?;
+                if choose_objective(&content, &layout, options) != ObjectiveChoice::Sft {
+                    let (first, report) =
+                        read_examples((name.as_str(), &content), &layout, options, reader)?;
+                    let content = match first {
+                        CorpusContent::Tasks(_, rewards) => {
+                            CorpusContent::Tasks(Vec::new(), rewards)
+                        }
+                        _ => CorpusContent::Pairs(Vec::new(), Vec::new()),
+                    };
+                    (first_prompt, first_answers) = (report.first_prompt, report.first_answers);
+                    post_training = Some(content);
+                    break;
+                }
             }
             bytes += content.bytes();
             let read = if records.is_empty() { DataFile::of } else { DataFile::of_part };
-            let read = matrixai_texts::parts::read_part(content, offset, read)
+            let read = matrixai_texts::parts::read_part(content, offset, |of| read(of, &layout))
                 .map_err(|error| Error::usage(error.to_string()).context(file.name.display()))?;
             first_prompt = first_prompt.or(read.report.first_prompt);
             records.extend(read.records);
@@ -168,12 +157,13 @@ impl Corpus {
                 break;
             }
         }
-        let report = DataReport { notes, first_prompt, ..DataReport::default() };
+        let report = DataReport { notes, first_prompt, first_answers, ..DataReport::default() };
         Ok(Self {
             title,
             hash: [0; 32],
-            content: CorpusContent::Records(records),
+            content: post_training.unwrap_or(CorpusContent::Records(records)),
             report,
+            layout,
             streamed: Some(files),
         })
     }
@@ -192,7 +182,7 @@ impl Corpus {
             CorpusContent::Records(records) | CorpusContent::Pairs(records, _) => {
                 records.iter().any(TextRecord::is_chat)
             }
-            CorpusContent::Tasks(..) => true,
+            CorpusContent::Tasks(..) => !self.layout.is_raw,
             CorpusContent::Ids(_) => false,
         }
     }
@@ -200,6 +190,53 @@ impl Corpus {
     pub(super) fn usage_error(&self, what: impl fmt::Display) -> Error {
         Error::usage(format!("{}: {what}", self.title))
     }
+}
+
+/// Returns the objective for data that begins with this content.
+fn choose_objective(
+    content: &DataContent,
+    layout: &DataLayout,
+    options: &LanguageOptions,
+) -> ObjectiveChoice {
+    objective::requested(options).unwrap_or_else(|| match DataFile::has_pairs(content, layout) {
+        true => ObjectiveChoice::Dpo,
+        false => ObjectiveChoice::Sft,
+    })
+}
+
+/// Reads the examples of the data called `title` in the form that the objective needs.
+fn read_examples(
+    (title, content): (&str, &DataContent),
+    layout: &DataLayout,
+    options: &LanguageOptions,
+    reader: &InputReader,
+) -> Result<(CorpusContent, DataReport)> {
+    let usage_error = |error: TextError| Error::usage(format!("{title}: {error}"));
+    Ok(match choose_objective(content, layout, options) {
+        ObjectiveChoice::Grpo => {
+            let rewards = rewards::load(&options.reward, reader)?;
+            let file = TaskFile::of(content, &rewards, layout).map_err(usage_error)?;
+            (CorpusContent::Tasks(file.tasks, rewards), file.report)
+        }
+        ObjectiveChoice::Dpo => {
+            let file = DataFile::of_pairs(content, layout).map_err(usage_error)?;
+            (CorpusContent::Pairs(file.records, file.rejected), file.report)
+        }
+        ObjectiveChoice::Sft => {
+            let is_table = matches!(content, DataContent::Table(_) | DataContent::Rows(_));
+            let hint = match is_table {
+                true => "; to predict a column of a table, name it with --label",
+                false => "",
+            };
+            let mut file = DataFile::of(content, layout)
+                .map_err(|error| Error::usage(format!("{title}: {error}{hint}")))?;
+            if DataFile::has_pairs(content, layout) {
+                file.report
+                    .note("The rejected answers are not trained on, because the objective is not DPO.");
+            }
+            (CorpusContent::Records(file.records), file.report)
+        }
+    })
 }
 
 fn path(options: &LanguageOptions) -> Result<&Path> {

@@ -124,6 +124,13 @@ mod tests {
     }
 
     #[test]
+    fn columns_are_a_table() {
+        let text = "[language]\nraw = true\ncolumns = { prompt = 'task' }";
+        let LanguageOptions { columns, raw, .. } = parse(text).unwrap().unwrap().language;
+        assert_eq!((columns, raw), (vec![("prompt".to_owned(), "task".to_owned())], true));
+    }
+
+    #[test]
     fn other_job_files_are_not_claimed_and_unknown_keys_are_named() {
         assert!(parse("[data]\nfile = 'a.csv'").unwrap().is_none());
         assert!(parse("[language]\n[order]\nyes = true").unwrap_err().message().contains("`yes`"));

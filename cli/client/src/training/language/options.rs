@@ -4,7 +4,10 @@ use super::reward_syntax;
 use crate::training::{InputReader, is_remote_url};
 pub use matrixai_protocol::language::Precision;
 use serde::{Deserialize, Deserializer};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 /// The prefix of the names of built-in example datasets.
 pub(super) const EXAMPLE_DATA: &str = "example:";
@@ -66,6 +69,13 @@ pub struct LanguageOptions {
     /// Further data, whose examples follow those of `data`. In a job file, `data` is then a list.
     #[serde(skip)]
     pub more_data: Vec<PathBuf>,
+    /// The columns of the data that are not recognised by their names, each as a field and the name of
+    /// its column. The fields are `prompt`, `answer`, `chosen`, `rejected`, `system`, `context`,
+    /// `messages` and `text`. In a job file, this is a table.
+    #[serde(deserialize_with = "table_entries")]
+    pub columns: Vec<(String, String)>,
+    /// Whether answers continue their prompts as plain text, without the chat template.
+    pub raw: bool,
     /// A file with one fixed batch of token ids, one per line, which replaces `data`.
     pub tokens: Option<PathBuf>,
     /// The size of the shards into which the tokens are divided, such as `8MiB`. By default, only data of more
@@ -223,6 +233,10 @@ impl LanguageOptions {
 
 fn first_path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
     Ok(one_or_more(from)?.into_iter().next().map(PathBuf::from))
+}
+
+fn table_entries<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(String, String)>, D::Error> {
+    Ok(BTreeMap::<String, String>::deserialize(from)?.into_iter().collect())
 }
 
 fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {

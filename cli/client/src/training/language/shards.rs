@@ -21,6 +21,7 @@ use matrixai_protocol::{Hash, philox::Draw, sha256};
 use matrixai_texts::{
     datafile::DataFile,
     examples::Tokenized,
+    layout::DataLayout,
     parts::read_part,
     records::TextRecord,
     report::{DataReport, PartPlace},
@@ -69,6 +70,7 @@ struct TokenizedPart {
 /// The fixed inputs of tokenizing a part.
 struct PartTokenizer<'a> {
     files: &'a [SourceFile],
+    layout: &'a DataLayout,
     reader: &'a InputReader,
     directory: &'a Path,
     sequence: usize,
@@ -82,7 +84,7 @@ impl PartTokenizer<'_> {
         let path = self.directory.join(hex::encode(hash));
         let cached = PartHeader::read(&path);
         let read = read_part(content, offset, |content| {
-            let file = DataFile::of_part(content)?;
+            let file = DataFile::of_part(content, self.layout)?;
             let records = if cached.is_some() { &[][..] } else { &file.records };
             Ok((Tokenized::of_records(records, tokenizer, self.sequence)?, file))
         });
@@ -104,7 +106,7 @@ impl PartTokenizer<'_> {
 
 /// Maps items on all cores, each of which has its own state. It returns the results in order, or the error
 /// of the first item that fails.
-fn map_in_order<I: Send, S, T: Send>(
+pub(super) fn map_in_order<I: Send, S, T: Send>(
     items: impl Iterator<Item = I> + Send,
     state: impl Fn() -> S + Sync,
     map: impl Fn(&mut S, I) -> Result<T> + Sync,
@@ -138,7 +140,7 @@ fn map_in_order<I: Send, S, T: Send>(
 impl TokenizedStream {
     /// Tokenizes all files, and adds what was found in them to `report`. `texts` are the tokenizer's files.
     pub(super) fn of(
-        (files, report): (&[SourceFile], &mut DataReport),
+        (files, layout, report): (&[SourceFile], &DataLayout, &mut DataReport),
         (tokenizer, texts): (&ModelTokenizer, &ModelTextFiles),
         (options, sequence): (&LanguageOptions, u32),
         reader: &InputReader,
@@ -158,6 +160,7 @@ impl TokenizedStream {
                 env!("CARGO_PKG_VERSION"),
                 tokenizer.version(),
                 names,
+                layout,
                 sequence,
                 shard_bytes,
                 date,
@@ -168,6 +171,7 @@ impl TokenizedStream {
         let entry = CacheEntry::open(CACHE, &sha256(&[settings.as_bytes()]))?;
         let common = PartTokenizer {
             files,
+            layout,
             reader,
             directory: &entry.path,
             sequence: sequence as usize,

@@ -5,6 +5,7 @@ use super::{
     corpus::{Corpus, CorpusContent},
     hyperparameters,
     options::LanguageOptions,
+    post_training::PostTrainingData,
     pretrained::Pretrained,
 };
 use crate::Result;
@@ -40,11 +41,11 @@ impl TokenizedCorpus {
         options: &LanguageOptions,
         (objective, sequence): (Objective, u32),
     ) -> Result<Self> {
-        let (mut report, mut stream) = (std::mem::take(&mut corpus.report), None);
+        let (mut report, mut stream) = (std::mem::take(&mut corpus.report), None::<TokenizedStream>);
         let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
-        let (mut notes, mut prompts) = (Vec::new(), None);
+        let (mut notes, mut prompts, mut source) = (Vec::new(), None, corpus.hash);
         let examples = match &corpus.content {
             CorpusContent::Ids(text) => {
                 let (batch, sequence) = (
@@ -81,16 +82,27 @@ impl TokenizedCorpus {
                 if model.is_some() {
                     tokenizer.save_eos_ids(&mut texts);
                 }
-                if let Some(files) = &corpus.streamed {
+                let mut sampled = None;
+                if !objective.is_sft() {
+                    sampled = Some(PostTrainingData::of(
+                        (&*corpus, &mut report),
+                        (&mut tokenizer, vocabulary.unwrap_or(0)),
+                        (options, sequence),
+                        reader,
+                    )?);
+                } else if let Some(files) = corpus.streamed.as_deref() {
                     stream = Some(TokenizedStream::of(
-                        (files, &mut report),
+                        (files, &corpus.layout, &mut report),
                         (&tokenizer, &texts),
                         (options, sequence),
                         reader,
                     )?);
                 }
-                let has_chats =
-                    stream.as_ref().map_or_else(|| corpus.has_chats(), |of| of.has_chats);
+                let has_chats = match (&stream, &sampled) {
+                    (Some(stream), _) => stream.has_chats,
+                    (None, Some(sampled)) => sampled.has_chats,
+                    (None, None) => corpus.has_chats(),
+                };
                 match (has_chats, tokenizer.has_template()) {
                     (true, false) => {
                         texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
@@ -112,25 +124,21 @@ impl TokenizedCorpus {
                     ));
                 }
 
-                let examples = match content {
-                    _ if stream.is_some() => Ok(Tokenized::default()),
-                    CorpusContent::Records(records) => {
+                match (sampled, content) {
+                    (Some(sampled), _) => {
+                        notes.extend(sampled.notes);
+                        source = sampled.source;
+                        if let CorpusContent::Tasks(_, rewards) = content {
+                            prompts = Some((sampled.tasks, rewards, tokenizer));
+                        }
+                        sampled.examples
+                    }
+                    (None, CorpusContent::Records(records)) if stream.is_none() => {
                         Tokenized::of_records(records, &mut tokenizer, sequence as usize)
+                            .map_err(usage_error)?
                     }
-                    CorpusContent::Pairs(records, rejected) => {
-                        Tokenized::of_pairs((records, rejected), &mut tokenizer, sequence as usize)
-                    }
-                    CorpusContent::Tasks(all, rewards) => {
-                        Tokenized::of_tasks(all, &mut tokenizer, sequence as usize).map(
-                            |(examples, kept)| {
-                                prompts = Some((kept, rewards, tokenizer));
-                                examples
-                            },
-                        )
-                    }
-                    CorpusContent::Ids(_) => unreachable!("token ids need no tokenizer"),
-                };
-                examples.map_err(usage_error)?
+                    (None, _) => Tokenized::default(),
+                }
             }
         };
         let (count, longest, highest) = match &stream {
@@ -145,7 +153,7 @@ impl TokenizedCorpus {
             _ if !objective.is_sft() && examples.longest() > SEQUENCE_MAX as usize => Err(corpus.usage_error(format!(
                 "a prompt and its two answers have more than {SEQUENCE_MAX} tokens: lower --sequence"
             ))),
-            0 if corpus.has_chats() => Err(corpus.usage_error(format!(
+            0 if corpus.has_chats() || !objective.is_sft() || options.raw => Err(corpus.usage_error(format!(
                 "no answer begins within {sequence} tokens: raise --sequence"
             ))),
             0 => Err(corpus.usage_error("the file has no text")),
@@ -172,9 +180,9 @@ impl TokenizedCorpus {
             hyperparameters::validation_size(options, examples.count())?,
             options.seed.unwrap_or(0),
         );
-        let mut tokens = examples.to_dataset(size, seed, corpus.hash).map_err(usage_error)?;
+        let mut tokens = examples.to_dataset(size, seed, source).map_err(usage_error)?;
         if let Some((kept, rewards, tokenizer)) = prompts {
-            let ordered = examples.order(size, seed).into_iter().map(|position| kept[position]);
+            let ordered = examples.order(size, seed).into_iter().map(|position| &kept[position]);
             let data = tasks::reward_data(rewards.clone(), ordered, (&tokenizer, vocabulary))
                 .map_err(usage_error)?;
             tokens = tokens.with_reward_data(data).map_err(|error| corpus.usage_error(error))?;

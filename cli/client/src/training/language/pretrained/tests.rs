@@ -1,4 +1,4 @@
-//! Opens GGUF files in a temporary directory, and uses them as the base of an adapter.
+//! Opens GGUF files in a temporary directory, and uses them as the base of adapters and trainings.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -68,9 +68,54 @@ fn an_adapter_names_its_gguf_base_and_opens_again() {
     let further = saved.add_adapter_to(&mut model, Path::new("adapter"), &reader).unwrap();
     assert_ne!(adapter.unwrap(), further);
 
+    // PEFT also selects the layers by a regular expression, and EVA leaves the base model unchanged.
+    let config = r#"{"peft_type":"LORA","r":16,"lora_alpha":32,"base_model_name_or_path":"my model.gguf",
+        "target_modules":".*_proj$","init_lora_weights":"eva","eva_config":{"rho":1.0}}"#;
+    fs::write(directory.path().join("adapter/adapter_config.json"), config).unwrap();
+    let by_pattern = open(&directory, "adapter").unwrap();
+    assert_eq!(by_pattern.adapter.as_ref().unwrap().1, saved.adapter.as_ref().unwrap().1);
+    by_pattern.open_model().unwrap();
+
     let full = LanguageOptions { method: Some(TuningMethod::Full), ..options };
     for error in [LanguageJob::prepare(&full, &reader).err(), saved.merged_metadata().err()] {
         assert!(error.unwrap().to_string().contains("cannot be trained or merged"));
+    }
+}
+
+#[test]
+fn streamed_pairs_and_prompts_give_the_examples_of_a_file_that_is_read_whole() {
+    let directory = TempDir::new().unwrap();
+    write_model(&directory.path().join("model.gguf"), 1);
+    // The padding makes the file long enough for several parts. One row has no prompt.
+    let row = |n: usize| {
+        let task = if n == 250 { String::new() } else { format!("Q{n}") };
+        format!("{task},{n},no,{}\n", "x".repeat(12_000))
+    };
+    let rows: String = (0..300).map(row).collect();
+    fs::write(directory.path().join("a.csv"), format!("task,right,wrong,note\n{rows}")).unwrap();
+    for (columns, reward) in [
+        ("prompt=task chosen=right rejected=wrong", None),
+        ("prompt=task answer=right", Some("exact".to_owned())),
+    ] {
+        let columns = columns.split(' ').filter_map(|column| column.split_once('='));
+        let options = LanguageOptions {
+            model: Some("model.gguf".into()),
+            data: Some("a.csv".into()),
+            columns: columns.map(|(field, name)| (field.to_owned(), name.to_owned())).collect(),
+            raw: true,
+            max_tokens: reward.as_ref().map(|_| 2),
+            reward: reward.into_iter().collect(),
+            ..LanguageOptions::default()
+        };
+        let [whole, streamed] = [None, Some(1 << 20)].map(|shard_size| {
+            let options = LanguageOptions { shard_size, ..options.clone() };
+            LanguageJob::prepare(&options, &InputReader::new(directory.path())).unwrap()
+        });
+        let (expected, found) = (whole.tokens(), streamed.tokens());
+        assert_eq!(found.training_len() + found.validation_len(), 299);
+        assert!((0..299).all(|index| found.example(index).ids == expected.example(index).ids));
+        assert!(found.reward_data() == expected.reward_data());
+        assert!(streamed.summary().contains("without a question (line 252)"));
     }
 }
 
