@@ -3,6 +3,7 @@
 use crate::{
     content::DataContent,
     datafile::DataFile,
+    layout::DataLayout,
     prompts::{PromptFile, PromptSelection, RowPrompt, batch_file_report},
     records::Passage,
     report::transcript,
@@ -79,7 +80,7 @@ fn training_and_inference_build_the_same_prompt_from_the_same_row() {
         ("csv", r#"[{"role":"user","content":"Q"},{"role":"assistant","content":"A"}]"#, "Q"),
     ] {
         let content = DataContent::detect(text.to_owned(), extension, None).unwrap();
-        let trained = DataFile::of(&content).unwrap();
+        let trained = DataFile::of(&content, &DataLayout::default()).unwrap();
         let asked = PromptFile::of(&content, PromptSelection::default(), 9).unwrap();
         let (Passage::Chat(example), RowPrompt::Chat(prompt)) =
             (&trained.records[0].passage, &asked.rows[0].prompt)
