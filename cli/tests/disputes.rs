@@ -78,6 +78,21 @@ impl Market {
         self.cluster.workers[worker].text("machine")
     }
 
+    /// Returns the workers from the slowest to the fastest. Their CPU limits do not determine this
+    /// order, because the load of other tests changes while they are measured.
+    fn by_speed<const N: usize>(&self) -> [usize; N] {
+        let machines = self.cluster.run(&["market", "list", "--all"]);
+        let speed = |worker: &usize| {
+            let id = self.machine(*worker);
+            let machine = machines.as_array().unwrap().iter().find(|of| of["machine"] == id);
+            let mut speeds = machine.unwrap()["measured"].as_array().unwrap().iter();
+            speeds.find(|speed| speed["kernel"] == "fgemm").unwrap()["ops_per_s"].as_u64().unwrap()
+        };
+        let mut workers = std::array::from_fn(|worker| worker);
+        workers.sort_by_key(speed);
+        workers
+    }
+
     fn script(&mut self, worker: usize, behaviour: impl Behaviour) {
         Machine::take_over(&mut self.cluster, worker).serve(&self.runtime, behaviour);
     }
@@ -189,21 +204,24 @@ pub(crate) fn assert_convicted(cluster: &Cluster, machine: &str) -> Value {
 
 #[test]
 fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
+    let mut market = Market::new(&["0.3"; 5], 2);
     // The spare is the fastest machine, so that the order admits it however the measured speeds vary.
-    let mut market = Market::new(&["0.3", "0.3", "0.3", "0.3", "0.5"], 2);
-    market.script(1, Slanderer);
-    market.script(2, Slanderer);
+    let [honest, first, second, liar, spare] = market.by_speed();
+    market.script(first, Slanderer);
+    market.script(second, Slanderer);
     let release = Arc::new(Semaphore::new(0));
-    market.script(3, FalseChecks::new(market.cluster.addresses(), Arc::clone(&release)));
+    market.script(liar, FalseChecks::new(market.cluster.addresses(), Arc::clone(&release)));
     let assert_paid = |receipt: &Value, out: &str| {
-        let own = share(receipt, &market.machine(0));
+        let own = share(receipt, &market.machine(honest));
         assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
         assert_eq!(market.cluster.run(&["proof", "verify", out])["holds"], true);
     };
     let language =
         "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 2 --steps 8 --sync";
-    for (verifier, training) in (1..).zip([TABLE.to_owned(), format!("{language} rounds")]) {
-        let (placement, out) = (market.placement(0, verifier), format!("model-{verifier}"));
+    for (verifier, training) in
+        [first, second].into_iter().zip([TABLE.to_owned(), format!("{language} rounds")])
+    {
+        let (placement, out) = (market.placement(honest, verifier), format!("model-{verifier}"));
         let line = format!("{training} --machines 1 {placement} --out {out}");
         assert_paid(&buyer(&market.cluster, &line).unwrap(), &out);
         market.assert_bisected(&market.assert_lost(verifier));
@@ -212,8 +230,11 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
     // The members of a step-synchronous job check each other. The spare is offered after the match, so
     // that the liar becomes a member. It must be on offer before the verdict, because the honest member
     // would otherwise check its own shares, and the proof would hold only with `--all`.
-    let line = format!("{language} step --machines 2 --where {} --detach", market.only(&[0, 3, 4]));
-    let (spare, key) = (market.machine(4), "--key=trainer-5.key");
+    let line = format!(
+        "{language} step --machines 2 --where {} --detach",
+        market.only(&[honest, liar, spare])
+    );
+    let key = &format!("--key=trainer-{}.key", spare + 1);
     for offer in market.cluster.run(&["offer", "list", "--mine", key]).as_array().unwrap() {
         market.cluster.run(&["offer", "withdraw", offer["offer"].as_str().unwrap(), key]);
     }
@@ -221,15 +242,17 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
     let job = submitted["job"].as_str().unwrap();
     let id = hex::decode(job).unwrap();
     market.cluster.follow(&id, "it has two members", |job| job.shares.len() == 2);
-    market.cluster.run(&["offer", "make", &spare, "--price", "0.4", key]);
-    market.only(&[4]);
+    market.cluster.run(&["offer", "make", &market.machine(spare), "--price", "0.4", key]);
+    market.only(&[spare]);
     release.add_permits(1);
-    market.assert_bisected(&market.assert_lost(3));
+    market.assert_bisected(&market.assert_lost(liar));
     market.cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
     let receipt = buyer(&market.cluster, &format!("job result {job} --model steps")).unwrap();
+    let events = || market.cluster.run(&["job", "events", job]);
+    assert_eq!(share(&receipt, &market.machine(spare))["standing"], "active", "{}", events());
     assert_paid(&receipt, "steps");
-    assert!(market.booked(0, "dispute_cost", "balance_change") > 0);
-    market.assert_unharmed(0);
+    assert!(market.booked(honest, "dispute_cost", "balance_change") > 0);
+    market.assert_unharmed(honest);
 }
 
 #[test]

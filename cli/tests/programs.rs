@@ -11,7 +11,7 @@ use crate::{
         machine::{Behaviour, Machine, SALT},
     },
 };
-use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Program, Unthrottled};
 use matrixai_proto::v1::{
     AdminAction, CommitUnit, Propose, PublishCampaign, RevealUnit, ShowRows, admin_action,
     assignment::Task, command::Kind,
@@ -33,6 +33,7 @@ const ROWS: &str = "4";
 /// program.
 struct Forger {
     kernels: KernelDispatcher,
+    program: Program,
     digests: Mutex<BTreeMap<Vec<u8>, Hash>>,
 }
 
@@ -66,13 +67,18 @@ impl Behaviour for Forger {
                 let digest = self.digests.lock().unwrap().get(&reveal.unit)?.to_vec();
                 Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest, salt: SALT.to_vec() })
             }
-            // This includes results that the worker computed before the cheat took over its
-            // machine.
             Task::Rows(task) => {
-                let rows = self.rows(
-                    &Workload::named(&task.kernel, &task.params).unwrap(),
-                    &task.seed.try_into().unwrap(),
-                );
+                let workload = Workload::named(&task.kernel, &task.params).unwrap();
+                let seed = task.seed.try_into().unwrap();
+                // A spot check may ask for a result that the worker computed before the cheat took
+                // over its machine. False rows there would convict the cheat before it has forged a unit.
+                let is_earlier = !self.digests.lock().unwrap().contains_key(&task.unit);
+                let rows = match workload.kernel() {
+                    Kernel::Program if is_earlier => {
+                        self.program.rows(&workload, &seed, &mut Unthrottled).unwrap()
+                    }
+                    _ => self.rows(&workload, &seed),
+                };
                 let rows =
                     machine.store(rows.iter().flat_map(|row| row.to_le_bytes()).collect()).await;
                 Kind::ShowRows(ShowRows { unit: task.unit, rows })
@@ -167,8 +173,9 @@ fn a_projects_program_is_drilled_for_its_money() {
     );
 
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    Machine::take_over(&mut cluster, 2)
-        .serve(&runtime, Forger { kernels: KernelDispatcher::new(1), digests: Mutex::default() });
+    let program = Program::new(&wat::parse_file(file).unwrap(), 1).unwrap();
+    let cheat = Forger { kernels: KernelDispatcher::new(1), program, digests: Mutex::default() };
+    Machine::take_over(&mut cluster, 2).serve(&runtime, cheat);
     let forger = cluster.workers[2].text("machine");
     cluster.until("the machine is back", |cluster| status(cluster, &forger) != "offline");
     let publish = ["drill", "publish", "program", ROWS, "--program", file, "--key", "operator.key"];
