@@ -72,7 +72,7 @@ pub(crate) async fn submit(
         let rented = [machines.as_slice(), &plan.checking.verifiers].concat();
         let order = v1::PlaceOrder { expires_ms, ..order_for(&rented, budget, plan.fee_bp)? };
         // Any machine of the account could otherwise take tasks, even one that the user's query
-        // excludes. That query itself cannot be used, because only offers have a price.
+        // excludes. That query itself would admit too many, because its conditions on offers bind only orders.
         if terms.verifiers.placement().is_some() || !plan.checking.verifiers.is_empty() {
             job.query = any_machine(machines.iter().map(Owned::id));
         }

@@ -120,7 +120,8 @@ impl<'a> Matcher<'a> {
         let Self { state, row, described, .. } = self;
         let Some(array) = state.arrays.rows.get(&job) else { return false };
         let described = || described.get_or_init(|| MachineRows::of(state, row));
-        self.is_capable(array) && (array.query.accepts_all() || array.query.accepts(described()))
+        self.is_capable(array)
+            && (array.query.accepts_all() || described().suits_tasks(&array.query))
     }
 
     /// Returns whether the machine could run a job's tasks if the job had no query.
@@ -141,7 +142,7 @@ pub(super) fn matches_query(
     needs: &TaskRequirements<'_>,
     machine: &MachineRow,
 ) -> bool {
-    needs.query.accepts_all() || needs.query.accepts(&MachineRows::of(state, machine))
+    needs.query.accepts_all() || MachineRows::of(state, machine).suits_tasks(needs.query)
 }
 
 /// Returns whether a machine's owner permits the job's program and its worker supports it.

@@ -275,6 +275,7 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
             let rental = machine.agreement.and_then(|id| state.agreement(id));
             match rental.and_then(|rental| state.market.offers().get(&rental.offer)) {
                 Some(offer) => query.accepts(&OfferRows::of(state, offer)),
+                None if rental.is_none() => MachineRows::of(state, machine).suits_tasks(query),
                 None => query.accepts(&MachineRows::of(state, machine)),
             }
         }

@@ -11,7 +11,6 @@ use crate::{
         Programs, SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
-    market::attributes::check_unoffered,
     outcome::Refusal,
 };
 use matrixai_proto::{
@@ -33,7 +32,6 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let checkpoint = std::mem::take(&mut program.checkpoint);
     let program = self::program(program)?;
     let query = query(&c.query)?;
-    check_unoffered(&query).map_err(Refusal::BadQuery)?;
     let after_ending =
         DependencyCondition::ALL.into_iter().find(|ending| ending.as_str() == c.after_ending);
     let after_ending =

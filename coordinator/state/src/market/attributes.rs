@@ -8,7 +8,8 @@ use super::{
     query::{
         Query,
         attributes::{Attribute, Attributes, NumberAttribute, Provenance, TextAttribute},
-        eval::AttributeSource,
+        condition::Condition,
+        eval::{AttributeSource, Truth},
         number::Number,
     },
 };
@@ -58,7 +59,7 @@ const OFFER_ONLY: [Attribute; 7] = [
 pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
     match OFFER_ONLY.into_iter().find(|attribute| query.condition().mentions(*attribute)) {
         Some(attribute) => Err(Detail::new(format_args!(
-            "only an offer has {attribute}, so it cannot be used to select machines for tasks or pools"
+            "only an offer has {attribute}, so it cannot be used to select machines for listings or pools"
         ))),
         None => Ok(()),
     }
@@ -79,6 +80,35 @@ pub(crate) struct MachineRows<'a> {
 }
 
 impl<'a> MachineRows<'a> {
+    /// Whether the machine may run the tasks of a job with this query. Conditions on an offer, such
+    /// as its price, bind only the job's order, so they exclude no machine here.
+    pub(crate) fn suits_tasks(&self, query: &Query) -> bool {
+        self.can_be(query.condition(), Truth::True)
+    }
+
+    /// Whether a condition can have a truth value if its tests of an offer may have any.
+    fn can_be(&self, condition: &Condition, wanted: Truth) -> bool {
+        let is_true = wanted == Truth::True;
+        match condition {
+            Condition::Not(inner) => {
+                self.can_be(inner, if is_true { Truth::False } else { Truth::True })
+            }
+            Condition::And(parts) | Condition::Or(parts) => {
+                let needs_all = matches!(condition, Condition::And(_)) == is_true;
+                let can_be = |part| self.can_be(part, wanted);
+                if needs_all { parts.iter().all(can_be) } else { parts.iter().any(can_be) }
+            }
+            Condition::Const(_)
+            | Condition::Compare(_)
+            | Condition::In { .. }
+            | Condition::Defined(_)
+            | Condition::Provenance { .. } => {
+                condition.truth(self) == wanted
+                    || OFFER_ONLY.into_iter().any(|attribute| condition.mentions(attribute))
+            }
+        }
+    }
+
     /// Collects the table rows from which a machine's queryable attributes are computed.
     pub(crate) fn of(state: &'a State, machine: &'a MachineRow) -> Self {
         Self {
