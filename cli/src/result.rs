@@ -9,7 +9,7 @@ use matrixai_client::{
     JobState, duration,
     format::{self, count, short_id},
     model::Evaluation,
-    money::wire_mai,
+    money::{self, wire_mai},
     proof::doubts,
     receipt::split_speed,
 };
@@ -47,6 +47,7 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
         text.push_str(&format!(" ({})", job.reason));
     }
     text.push_str("\n\n");
+    text.extend(views::early_end_text(job).map(|text| format!("Warning   {text}\n")));
     text.extend(loss_lines(job).or_else(|| accuracy_line(job)));
     text.extend(extras.evaluation.map(evaluation::text));
     text.extend(extras.model.map(|model| format!("Model     {}\n", model.display())));
@@ -138,7 +139,17 @@ fn cost_lines(job: &v1::Job) -> String {
     } else {
         format!("{refunded} of the {held} MAI reserved were refunded")
     };
-    format!("Cost      {paid} MAI and a fee of {fees}\n          {reserved}\n")
+    let mut text = format!("Cost      {paid} MAI and a fee of {fees}\n          {reserved}\n");
+    // The whole spending limit is reserved at submission, and the escrow starts at the match.
+    let limit = job.order.as_ref().map_or(0, |order| money::units(&order.total_limit));
+    let returned = job.escrow.as_ref().map_or(0, |of| limit.saturating_sub(money::units(&of.held)));
+    if returned > 0 && job.matched_ms > 0 {
+        let returned = money::mai(returned);
+        text.push_str(&format!(
+            "          another {returned} MAI were refunded when the machines were rented\n"
+        ));
+    }
+    text
 }
 
 /// States that a challenge has overturned an accepted proof.
@@ -242,6 +253,13 @@ mod tests {
             shares: vec![share(0x11, "active"), share(0x22, "guilty")],
             ..v1::Job::default()
         }
+    }
+
+    #[test]
+    fn the_refunds_add_up_to_the_spending_limit() {
+        let order = v1::OrderTerms { total_limit: "4500000000".to_owned(), ..Default::default() };
+        let text = receipt_text(&v1::Job { order: Some(order), matched_ms: 1, ..settled() });
+        assert!(text.contains("2.99 of the 4 MAI") && text.contains("another 0.5 MAI"), "{text}");
     }
 
     #[test]

@@ -18,6 +18,10 @@ pub(super) fn text(claims: &ProofClaims) -> String {
         Some(steps) => checks(claims, steps),
         None => replays(claims),
     });
+    let early_end = matrixai_views::early_end_text(job);
+    lines.extend(
+        early_end.map(|text| format!("Warning   {text} {}", crate::output::one_line(&job.reason))),
+    );
     let escrow = job.escrow.clone().unwrap_or_default();
     let [held, paid, fees, refunded] =
         [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));

@@ -150,23 +150,29 @@ function minor(amount) {
 /**
  * Builds the receipt that corresponds to a signed record, as coordinator/views/src/job.rs does.
  * @param {Message} job
+ * @param {boolean} knowsOrderedLength False for the receipt of a client that predates the field.
  */
-function receiptOf(job) {
+function receiptOf(job, knowsOrderedLength) {
   const [spec, order, escrow, counted, proof] = [9, 10, 14, 16, 17].map(job.part);
   const pick = (read, names) => Object.fromEntries(Object.entries(names).map(([name, field]) => [name, read(field)]));
   const amounts = (from, names) => pick((field) => mai(from.text(field)), names);
   const readings = job.parts(15).filter((round) => round.has(10)).map((round) => round.part(10));
   const losses = (field) => readings.filter((one) => field === 2 || one.has(field)).map((one) => one.number(field) / 1e6);
+  const roundsWanted = Math.max(spec.number(14), knowsOrderedLength ? job.number(43) : 0);
+  const steps = (rounds) => Math.min(rounds * spec.number(15), spec.has(22) ? spec.part(21).part(5).number(4) : 2 ** 32 - 1);
   return {
     ...pick(job.hex, { id: 1, job: 1, owner: 2, beacon: 18, model: 19 }),
     ...pick(job.text, { name: 3, state: 4, reason: 5, closed: 23, fault: 24 }),
     ...pick(job.number, { submitted_ms: 6, matched_ms: 7, closed_ms: 8, rounds_done: 11, rounds: 11, tasks_done: 12 }),
-    ...pick(spec.number, { virtual_workers: 13, rounds_wanted: 14, steps_per_round: 15, target_e6: 18 }),
+    ...pick(spec.number, { virtual_workers: 13, steps_per_round: 15, target_e6: 18 }),
     ...pick(losses, { losses: 2, held_back_losses: 3 }),
     dataset: spec.hex(1),
     sync: spec.has(22) ? "step" : "rounds",
     seeded: spec.part(22).number(1) === 1,
-    steps_wanted: Math.min(spec.number(14) * spec.number(15), spec.has(22) ? spec.part(21).part(5).number(4) : 2 ** 32 - 1),
+    rounds_wanted: roundsWanted,
+    steps_wanted: steps(roundsWanted),
+    steps_done: steps(spec.number(14)),
+    ended_early: job.number(43) > 0,
     steps: job.has(28) ? pick(job.part(28).number, { verified_rounds: 1, aggregator: 2, rollbacks: 3, tokens: 4, checked_tokens: 5 }) : null,
     base_model: spec.part(21).part(2).part(1).text(1) || null,
     method: spec.part(21).has(3) ? "lora" : "full",
@@ -221,7 +227,7 @@ function agreement(receipt, { record, majority }, text) {
   // measured.
   const claims = { ...receipt, accuracy: receipt.accuracy ?? {} };
   if (Array.isArray(claims.rounds)) delete claims.rounds;
-  const why = difference(claims, receiptOf(record), "");
+  const why = difference(claims, receiptOf(record, "ended_early" in receipt), "");
   if (why) return fails(why);
   if (!majority) return unchecked("The receipt matches a record, but no majority is known to have signed that record.");
   return holds("The order, payments, shares, model, results and proof match. Speeds and the six proof conditions are not compared.");

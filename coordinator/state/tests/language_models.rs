@@ -359,6 +359,8 @@ fn job_stops_early_on_validation_plateau_or_divergence() {
     let job = start(&mut sim, 3, spec(3, 9, 2), JobState::Training);
     settled(&mut sim, job);
     assert_eq!(sim.job(job).spec.rounds, 4, "the lowest loss is after round 2");
+    let cut = sim.world.state.job_cut(job).unwrap();
+    assert!(cut.rounds_ordered == 9 && cut.reason.contains("has not improved"), "{cut:?}");
     sim.workers.iter_mut().for_each(|worker| worker.behaviour.diverges = true);
     let job = start(&mut sim, 3, spec(3, 9, 0), JobState::Training);
     settled(&mut sim, job);

@@ -52,6 +52,14 @@ pub(super) fn reliability(of: Option<v1::Reliability>) -> Value {
     json!({ "completed": completed, "failed": failed, "share": share })
 }
 
+/// Formats a count with commas between its groups of three digits.
+pub(crate) fn thousands(count: u32) -> String {
+    match count {
+        ..1_000 => count.to_string(),
+        _ => format!("{},{:03}", thousands(count / 1_000), count % 1_000),
+    }
+}
+
 /// Returns the number of steps that each virtual worker takes before the checkpoint after `round`
 /// rounds. The last segment of a step-synchronous job can be shorter than the others.
 pub fn steps_before(spec: &v1::TrainingSpec, round: u32) -> u32 {

@@ -3,7 +3,7 @@
 
 use super::{
     catalog::royalties,
-    common::{list, mai, steps_before, ut},
+    common::{list, mai, steps_before, thousands, ut},
     inference::ModelJob,
 };
 use crate::{objective::ObjectiveProgress, verified::VerifiedJob, workspace::Workspace};
@@ -28,6 +28,7 @@ pub fn job(job: &v1::Job) -> Value {
             language(job),
             step_fields(job),
             objective(job),
+            early_end(job),
         ]),
     }
 }
@@ -170,7 +171,7 @@ fn training(job: &v1::Job) -> Value {
     let order = job.order.clone().unwrap_or_default();
     json!({
         "rounds_done": job.rounds_done,
-        "rounds_wanted": spec.rounds,
+        "rounds_wanted": rounds_wanted(job),
         "tasks_done": job.tasks_done,
         "virtual_workers": spec.virtual_workers,
         "steps_per_round": spec.steps_per_round,
@@ -217,9 +218,36 @@ fn step_fields(job: &v1::Job) -> Value {
     json!({
         "sync": "step",
         "seeded": sync.seeded,
-        "steps_wanted": steps_before(spec, spec.rounds),
+        "steps_wanted": steps_before(spec, rounds_wanted(job)),
         "steps": job.steps.as_ref().map(step_state),
     })
+}
+
+/// Returns the number of rounds with which a training job was submitted, even if it has ended early.
+pub fn rounds_wanted(job: &v1::Job) -> u32 {
+    job.spec.as_ref().map_or(0, |spec| spec.rounds).max(job.rounds_ordered)
+}
+
+/// Returns a sentence such as "The training ended early, after 693 of 3,000 steps.", if it did.
+pub fn early_end_text(job: &v1::Job) -> Option<String> {
+    let spec = job.spec.as_ref().filter(|_| job.rounds_ordered > 0)?;
+    let rounds = [spec.rounds, job.rounds_ordered];
+    // In rounds, the machines divide the steps, so no count of them would be the one that was ordered.
+    let (counts, unit) = match spec.step_sync {
+        Some(_) => (rounds.map(|round| steps_before(spec, round)), "steps"),
+        None => (rounds, "rounds"),
+    };
+    let [done, wanted] = counts.map(thousands);
+    Some(format!("The training ended early, after {done} of {wanted} {unit}."))
+}
+
+/// Returns the fields that only a training that has ended early has.
+fn early_end(job: &v1::Job) -> Value {
+    let Some(spec) = job.spec.as_ref().filter(|_| job.rounds_ordered > 0) else {
+        return Value::Null;
+    };
+    let steps = spec.step_sync.map(|_| json!({ "steps_done": steps_before(spec, spec.rounds) }));
+    merge([json!({ "ended_early": true }), steps.unwrap_or_default()])
 }
 
 /// Returns the field that only DPO and GRPO have.

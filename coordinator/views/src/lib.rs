@@ -32,8 +32,8 @@ pub use common::{age, list, mai, sorted, steps_before, ut};
 pub use disputes::{DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView};
 pub use inference::ModelJob;
 pub use job::{
-    accuracy, array, diverged_at_step, fraction, job, loss, round, seconds,
-    undisclosed_disputes_text, unsaved_volumes_text,
+    accuracy, array, diverged_at_step, early_end_text, fraction, job, loss, round, rounds_wanted,
+    seconds, undisclosed_disputes_text, unsaved_volumes_text,
 };
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};

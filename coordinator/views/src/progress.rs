@@ -3,7 +3,7 @@
 
 use super::{
     common::{list, steps_before},
-    job::loss,
+    job::{loss, rounds_wanted},
     objective::ObjectiveProgress,
 };
 use matrixai_proto::v1;
@@ -19,7 +19,7 @@ const RATE_WINDOW: usize = 4;
 pub struct ProgressSummary {
     /// The number of completed steps. It decreases after a rollback.
     pub steps_done: u32,
-    /// The number of steps in the whole job.
+    /// The number of steps that were ordered.
     pub steps: u32,
     /// The number of steps whose checks have passed, for a step-synchronous job.
     pub verified_steps: Option<u32>,
@@ -74,7 +74,7 @@ impl ProgressSummary {
         let steps_left = f64::from(steps.saturating_sub(steps_done));
         Some(Self {
             steps_done,
-            steps,
+            steps: steps_before(spec, rounds_wanted(job)),
             verified_steps: job.steps.as_ref().map(|of| steps_before(spec, of.verified_rounds)),
             training_loss: live
                 .and_then(recent_loss)

@@ -111,9 +111,12 @@ impl Verification {
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
+        // Clients of earlier releases do not know the ordered length. They still give the reason.
+        let rounds_ordered = claimed.get("ended_early").map_or(0, |_| job.rounds_ordered);
+        let described = matrixai_proto::v1::Job { rounds_ordered, ..job.clone() };
         let fields = receipt::check(
             &claimed,
-            receipt::of(&job, &conditions, evaluation),
+            receipt::of(&described, &conditions, evaluation),
             &transcript.cluster_id,
         )?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");

@@ -23,7 +23,10 @@ pub(super) fn position(job: &v1::Job, summary: &ProgressSummary) -> String {
 
 /// Describes how far a job that trains in rounds is, as in `round 2/6, task 1/3`.
 pub(super) fn round_position(job: &v1::Job) -> String {
-    let (rounds, tasks) = job.spec.as_ref().map_or((0, 0), |of| (of.rounds, of.virtual_workers));
+    let (rounds, tasks) = job
+        .spec
+        .as_ref()
+        .map_or((0, 0), |of| (matrixai_views::rounds_wanted(job), of.virtual_workers));
     match job.tasks_done {
         // The ledger resets this count before it advances the round, which would look like a step back.
         0 => format!("round {}/{rounds}", job.rounds_done),

@@ -130,6 +130,9 @@ fn status_text(job: &v1::Job) -> String {
         let activity = if is_running { "running" } else { "waiting for a machine" };
         return workspace.end_text().unwrap_or_else(|| format!("The workspace is {activity}."));
     }
+    if let Some(text) = matrixai_views::early_end_text(job) {
+        return format!("{text} {}", sentence(&job.reason));
+    }
     match job.state.as_str() {
         _ if !job.reason.is_empty() => return sentence(&job.reason),
         "waiting" => "The job is waiting for machines.",

@@ -185,12 +185,12 @@ fn progress_text(job: &v1::Job) -> String {
         Some(array) => format!("{} of {}", array.done, units::count(array.tasks, "task")),
         None => match &job.spec {
             Some(spec) if spec.step_sync.is_some() => {
-                let [done, all] =
-                    [job.rounds_done, spec.rounds].map(|round| steps_before(spec, round));
+                let [done, all] = [job.rounds_done, matrixai_views::rounds_wanted(job)]
+                    .map(|round| steps_before(spec, round));
                 format!("{done} of {}", units::count(all, "step"))
             }
-            spec => {
-                let rounds = spec.as_ref().map_or(0, |spec| spec.rounds);
+            _ => {
+                let rounds = matrixai_views::rounds_wanted(job);
                 format!("{} of {}", job.rounds_done, units::count(rounds, "round"))
             }
         },

@@ -112,7 +112,9 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         if whole { drilling_counts(state, row) } else { (0, 0) };
     let keys: BTreeMap<MachineId, &[u8; 32]> =
         row.members.iter().map(|member| (member.machine, &member.key)).collect();
+    let cut = state.job_cut(row.id);
     v1::Job {
+        rounds_ordered: cut.map_or(0, |cut| cut.rounds_ordered),
         steps: state.step_summary(row.id).map(step_state),
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
@@ -123,7 +125,10 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
         state: row.state.as_str().to_owned(),
-        reason: row.reason.clone(),
+        reason: cut
+            .filter(|_| row.reason.is_empty())
+            .map_or(&row.reason, |cut| &cut.reason)
+            .clone(),
         closed: row.closed.map(|reason| reason.as_str().to_owned()).unwrap_or_default(),
         fault: row.closed.map(|reason| reason.fault().as_str().to_owned()).unwrap_or_default(),
         submitted_ms: row.submitted_ms,

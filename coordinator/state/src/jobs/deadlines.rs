@@ -27,7 +27,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
         (JobState::Seeding | JobState::Training, _)
             if rental_over && !row.is_in_final_reduction() =>
         {
-            let text = "Its rent ended before it was trained.";
+            let text = "Its rental ended before its training was complete.";
             early::end(state, ctx, job, JobState::Expired, CloseReason::Expired, text);
         }
         (JobState::Training, Stage::Reducing) if stage_over => on_reduce_due(state, ctx, job),

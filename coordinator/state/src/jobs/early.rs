@@ -39,14 +39,14 @@ pub(super) fn end(
     reason: CloseReason,
     text: &str,
 ) {
-    let Some(row) = state.jobs.rows.get_mut(&job) else { return };
+    let Some(row) = state.jobs.rows.get(&job) else { return };
     // In both stages, the current round number equals the number of complete rounds.
     let complete = if row.state == JobState::Training { row.round } else { 0 };
     if complete == 0 {
         return close::close(state, ctx, job, to, reason, text);
     }
-    let wanted = std::mem::replace(&mut row.spec.rounds, complete);
     let stage = row.stage;
+    let wanted = state.jobs.cut(job, complete, text);
     ctx.event(
         "job.cut",
         job,

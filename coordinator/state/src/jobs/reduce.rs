@@ -358,9 +358,7 @@ fn close_round(
             job,
             format!("{reason} The {round} complete rounds of {rounds} will be proven and paid."),
         );
-        if let Some(row) = state.jobs.rows.get_mut(&job) {
-            row.spec.rounds = round;
-        }
+        state.jobs.cut(job, round, &reason);
     }
     draw::commit(state, ctx, job);
 }

@@ -4,7 +4,7 @@
 use crate::{
     ids::{JobId, MachineId},
     part::subsystem,
-    rows::jobs::{JobRow, RoundRow, RoundShare, TaskRow},
+    rows::jobs::{CutRow, JobRow, RoundRow, RoundShare, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
@@ -24,6 +24,8 @@ subsystem! {
         /// One machine that plays and has reported each model of a training in rounds. It answers for
         /// the model if the buyer challenges it.
         pub(super) reducers: Table<(JobId, u32), MachineId, 64> = "reducers",
+        /// The jobs that have ended before their last round.
+        pub(super) cuts: Table<JobId, CutRow, 16> = "job_cuts",
     }
 }
 
@@ -64,6 +66,17 @@ impl Jobs {
     /// Returns a job's row for modification by the rules of step-synchronous training.
     pub(crate) fn get_mut_for_steps(&mut self, job: &JobId) -> Option<&mut JobRow> {
         self.rows.get_mut(job)
+    }
+
+    /// Makes `last` the last round of a job, and returns its previous number of rounds. The first cut
+    /// that shortens a job is recorded with its `reason`, because later ones follow from it.
+    pub(crate) fn cut(&mut self, job: JobId, last: u32, reason: &str) -> u32 {
+        let Some(row) = self.rows.get_mut(&job) else { return last };
+        let rounds_ordered = std::mem::replace(&mut row.spec.rounds, last);
+        if last < rounds_ordered && !self.cuts.contains(&job) {
+            self.cuts.insert(job, CutRow { rounds_ordered, reason: reason.to_owned() });
+        }
+        rounds_ordered
     }
 
     /// Appends a checkpoint of a step-synchronous job to its chain.

@@ -3,7 +3,7 @@
 use crate::{
     ids::JobId,
     rows::{
-        jobs::{JobRow, JobState, MemberStatus, RoundRow, Stage, TaskRow},
+        jobs::{CutRow, JobRow, JobState, MemberStatus, RoundRow, Stage, TaskRow},
         machines::Lease,
         replays::ReplayRow,
     },
@@ -25,6 +25,11 @@ impl State {
     /// Returns the models in a job's checkpoint chain, starting with the initial one.
     pub fn rounds_of(&self, job: JobId) -> impl DoubleEndedIterator<Item = &RoundRow> {
         self.jobs.rounds.range((job, 0)..=(job, u32::MAX)).map(|(_, row)| row)
+    }
+
+    /// Returns the early end of a training job, if it has had one since rules version 7.
+    pub fn job_cut(&self, job: JobId) -> Option<&CutRow> {
+        self.jobs.cuts.get(&job)
     }
 
     /// Returns the metrics of a language model's checkpoint after `round` rounds.

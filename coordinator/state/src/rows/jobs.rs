@@ -9,6 +9,15 @@ use crate::{
 use matrixai_protocol::{reading::CheckpointReading, sha256, spec::TrainingSpec};
 use serde::{Deserialize, Serialize};
 
+/// The early end of a training job, whose `spec.rounds` now counts only the rounds that it has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutRow {
+    /// The number of rounds with which the job was submitted.
+    pub rounds_ordered: u32,
+    /// A sentence that gives the cause.
+    pub reason: String,
+}
+
 /// The state of a training job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {

@@ -67,7 +67,7 @@ fn cut_at(
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
     let due_ms = ctx.now_ms.saturating_add(deadlines::closing_ms(row, steps));
     steps.closing_ms.get_or_insert(due_ms);
-    let wanted = std::mem::replace(&mut row.spec.rounds, last);
+    let wanted = state.jobs.cut(job, last, text);
     if last < wanted {
         let text =
             format!("{text} The {last} complete segments of {wanted} will be proven and paid.");

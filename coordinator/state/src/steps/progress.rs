@@ -99,7 +99,7 @@ fn enforce_deadlines(state: &mut State, ctx: &mut Context, job: JobId) {
                 rollback::roll_back(state, ctx, job, RollbackCause::Stall, text);
             }
             Overdue::Rental => {
-                let text = "Its rent ended before it was trained.";
+                let text = "Its rental ended before its training was complete.";
                 let unpaid = (JobState::Expired, CloseReason::Expired);
                 ending::cut_to_reported(state, ctx, job, unpaid, text);
             }

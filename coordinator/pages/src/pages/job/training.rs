@@ -91,10 +91,11 @@ pub(super) fn content(
         None => {
             let each = u64::from(spec.virtual_workers);
             let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
+            let rounds = matrixai_views::rounds_wanted(job);
             (
-                components::progress("Tasks done", done, u64::from(spec.rounds) * each),
+                components::progress("Tasks done", done, u64::from(rounds) * each),
                 "Rounds",
-                format!("{} of {}", job.rounds_done, spec.rounds),
+                format!("{} of {rounds}", job.rounds_done),
                 tasks(job, &spec),
             )
         }
