@@ -92,7 +92,7 @@ pub(crate) struct Cli {
     pub(crate) defaulted: Defaulted,
     // An invalid query is a refusal with exit status 1, so the parser must not report it itself.
     #[arg(skip)]
-    pub(crate) query_error: Option<matrixai_client::Error>,
+    pub(crate) option_error: Option<matrixai_client::Error>,
     /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write
     /// acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the
     /// contacted coordinator has).
@@ -334,7 +334,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_delimiter = ',')]
     pub(crate) workers: Option<Vec<f64>>,
     /// Store the cluster's data in this directory. Running `up` on it again continues with the same
-    /// ledger.
+    /// ledger, and runs a training job only with --job, --csv or --exit.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
     /// Train on this table (CSV, Parquet, .xlsx, .xls or .ods) instead of the bundled handwritten

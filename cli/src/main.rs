@@ -27,6 +27,7 @@ mod language;
 mod local_cluster;
 mod open;
 mod output;
+mod paths;
 mod proof;
 mod queries;
 mod result;
@@ -118,7 +119,7 @@ fn report_parse_error(error: &clap::Error, json: bool) -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
-    if let Some(error) = cli.query_error {
+    if let Some(error) = cli.option_error {
         return Err(error);
     }
     if cli.wide {
@@ -234,7 +235,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Next => commands::next::run(&context).await,
         Subcommands::Ps { all } => commands::listing::ps(&context, all).await,
         Subcommands::Show { job: Some(job) } => commands::plan::explain(&context, &job).await,
-        Subcommands::Show { job: None } => commands::listing::ps(&context, false).await,
+        Subcommands::Show { job: None } => commands::listing::ps(&context, true).await,
         Subcommands::Logs(args) => commands::outputs::logs(&context, args).await,
         Subcommands::Port(args) => commands::port::run(&context, args).await,
         Subcommands::Stop { jobs } => commands::job::cancel(&context, &jobs, "stopped").await,

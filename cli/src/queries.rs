@@ -12,19 +12,17 @@ use toml::{Table, Value};
 const SEARCHING: [&str; 5] = ["market", "infer", "serve", "train", "rent"];
 
 /// Checks the options whose value is named `QUERY` or `EXPRESSION` in the help, so that a new
-/// option needs no further code.
+/// option needs no further code. `group` is the first word of the subcommand.
 ///
 /// # Errors
 /// Fails with the option's name and the column of the mistake.
-pub(crate) fn check_options(command: &Command, matches: &ArgMatches) -> Result<()> {
-    let (mut subcommand, mut given) = (command, matches);
-    while let Some((name, below)) = given.subcommand()
-        && let Some(found) = subcommand.find_subcommand(name)
-    {
-        (subcommand, given) = (found, below);
-    }
+pub(crate) fn check_options(
+    group: Option<&str>,
+    subcommand: &Command,
+    given: &ArgMatches,
+) -> Result<()> {
     // Scripts rely on the error code, which is that of the first request that carries the query.
-    let searches = matches.subcommand_name().is_some_and(|name| SEARCHING.contains(&name))
+    let searches = group.is_some_and(|name| SEARCHING.contains(&name))
         || given.try_contains_id("budget").unwrap_or(false);
     let named = |error: Error| if searches { error.named("invalid_argument") } else { error };
     for option in subcommand.get_arguments() {
@@ -74,7 +72,7 @@ mod tests {
 
     fn error_of(words: &str, last: &str) -> Option<Error> {
         let words = ["matrixai"].into_iter().chain(words.split(' ')).chain([last]);
-        shape::read(&words.map(OsString::from).collect::<Vec<_>>()).unwrap().query_error
+        shape::read(&words.map(OsString::from).collect::<Vec<_>>()).unwrap().option_error
     }
 
     #[test]

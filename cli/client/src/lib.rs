@@ -62,6 +62,7 @@ pub mod storage;
 pub mod text;
 pub mod training;
 pub mod transfer;
+pub mod urls;
 pub mod volumes;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};

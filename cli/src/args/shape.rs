@@ -57,16 +57,31 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
     let mut command = command(wants_help, fixed_width());
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
         let (cluster, key) = (has_default(&matches, "cluster"), has_default(&matches, "key"));
-        let query_error = crate::queries::check_options(&command, &matches).err();
+        let (subcommand, given) = innermost(&command, &matches);
+        let option_error =
+            crate::queries::check_options(matches.subcommand_name(), subcommand, given)
+                .and_then(|()| crate::paths::check_options(subcommand, given))
+                .err();
         let cli = Cli::from_arg_matches_mut(&mut matches)?;
         let Description { needs_cluster, uses_current_context, .. } = cli.verb.description();
         let defaulted = Defaulted { cluster, key, needs_cluster, uses_current_context };
-        Ok(Cli { defaulted, query_error, ..cli })
+        Ok(Cli { defaulted, option_error, ..cli })
     });
     read.map_err(|error| {
         let error = filter_suggestions(error.format(&mut command));
         spelling::adapt(error, &command, args)
     })
+}
+
+/// Returns the subcommand that was chosen last, with its arguments.
+fn innermost<'a>(command: &'a Command, matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
+    let (mut subcommand, mut given) = (command, matches);
+    while let Some((name, below)) = given.subcommand()
+        && let Some(found) = subcommand.find_subcommand(name)
+    {
+        (subcommand, given) = (found, below);
+    }
+    (subcommand, given)
 }
 
 /// Whether a global option was given neither on the command line nor in the environment.

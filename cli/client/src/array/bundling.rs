@@ -84,6 +84,7 @@ pub(super) fn split_off_bundle(
     let inputs = inputs::of(spec, base)?;
     let mut files: Vec<UploadEntry> = Vec::new();
     for input in inputs.iter().filter(|of| !is_reference(of.source) && !is_bucket_url(of.source)) {
+        crate::urls::refuse(input.source).map_err(|error| error.context("an input"))?;
         files.extend(directory::named_input(input.name, input.source, base, observer.as_ref())?);
     }
     if spec.wasm.is_some() {

@@ -137,7 +137,7 @@ class BatchStatus(Batch):
 
 def existing(directory: FilePath, program: Program) -> Batch:
     """Returns the batch in a directory, or raises `UsageError` if there is none."""
-    path = Path(os.path.abspath(directory))
+    path = Path(_options.local_path(directory))
     if not (path / "proof" / "inference.json").is_file():
         raise UsageError(f"{path} holds no batch: start one with `infer`")
     return Batch(path, program)

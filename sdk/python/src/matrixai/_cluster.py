@@ -243,7 +243,7 @@ class Cluster:
             Refused: No machine can train the model, the budget is too low, or the training has failed or diverged.
             Timeout: The training did not finish within `timeout`.
         """
-        return _training.run(self._program, model, data, Path(os.path.abspath(out)), timeout, options)
+        return _training.run(self._program, model, data, Path(_options.local_path(out)), timeout, options)
 
     def infer(
         self,
@@ -282,7 +282,7 @@ class Cluster:
         args = [f"--model={os.fspath(model)}", *_infer_options.arguments(options, InferenceOptions)]
         if not _infer_options.names_machines(options):
             raise UsageError("a batch needs machines: pass budget, own_machines=True or here=True")
-        batch = Batch(Path(os.path.abspath(out)), self._program)
+        batch = Batch(Path(_options.local_path(out)), self._program)
         with _infer_options.input_file(requests) as path:
             return _batch.run(batch, [*args, f"--input={path}"], bool(options.get("here")), detach, timeout)
 

@@ -1,6 +1,5 @@
 """A handle to a submitted job. The job runs in the cluster and continues after this process exits."""
 
-import os
 import subprocess
 from collections.abc import Generator
 from contextlib import suppress
@@ -9,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from ._errors import JobFailed, Refused, Timeout, of_exit_status
-from ._options import FilePath
+from ._options import FilePath, local_path
 from ._program import Program
 from ._records import Status, Task, status_of, task_of
 
@@ -102,7 +101,7 @@ class Job:
         Raises:
             Refused: The job saves no output files.
         """
-        files = self._program.ask("job", "fetch", self.id, f"--to={os.path.abspath(folder)}", *_only(task))
+        files = self._program.ask("job", "fetch", self.id, f"--to={local_path(folder)}", *_only(task))
         return [Path(file["path"]) for file in files]
 
     def cancel(self) -> None:

@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from decimal import Decimal
@@ -117,7 +118,15 @@ def listed(name: str, values: Iterable[FilePath]) -> list[str]:
 
 def location(data: FilePath) -> str:
     """Returns a URL of a bucket or of the Hub unchanged, and makes a path absolute."""
-    return data if isinstance(data, str) and data.startswith(("s3://", "hf://")) else os.path.abspath(data)
+    return data if isinstance(data, str) and data.startswith(("s3://", "hf://")) else local_path(data)
+
+
+def local_path(path: FilePath) -> str:
+    """Makes a path absolute. Raises UsageError for a URL, which would become a directory such as `s3:`."""
+    # `Path("s3://lab")` has only one slash.
+    if url := re.match(r"([A-Za-z][A-Za-z0-9+.-]+):/", os.fspath(path)):
+        raise UsageError(f"a path on this computer is needed, but this is a URL ({url[1]}://…): name a local path, and transfer its files with another tool")
+    return os.path.abspath(path)
 
 
 def arguments(options: JobOptions) -> list[str]:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 
-from ._options import FilePath
+from ._options import FilePath, local_path
 from ._program import Program
 
 
@@ -48,12 +47,12 @@ class Volume:
         Raises:
             Refused: A job uses the volume ("volume_in_use"), or the quota is full.
         """
-        args = [*(["--delete"] if delete else []), "--", self.name, os.path.abspath(source), destination]
+        args = [*(["--delete"] if delete else []), "--", self.name, local_path(source), destination]
         return int(self._program.ask("volume", "put", *args)["uploaded_bytes"])
 
     def get(self, directory: FilePath, path: str = "/") -> None:
         """Downloads the volume, or one `path` in it, into a local directory, and replaces existing files."""
-        self._program.ask("volume", "get", f"--to={os.path.abspath(directory)}", "--", self.name, path)
+        self._program.ask("volume", "get", f"--to={local_path(directory)}", "--", self.name, path)
 
     def delete(self) -> None:
         """Deletes the volume with all its files.
