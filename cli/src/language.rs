@@ -3,6 +3,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod conversation;
+mod earlier_model;
 pub(crate) mod generator;
 mod interrupt;
 pub(crate) mod local;

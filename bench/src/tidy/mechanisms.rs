@@ -5,7 +5,7 @@ use super::{circles::paths_by_file, members, metadata, root};
 use std::{collections::BTreeSet, fs};
 
 /// The files that may call `fs::rename`, grouped by their reason.
-const RENAMING: [&str; 27] = [
+const RENAMING: [&str; 28] = [
     // This file implements atomic replacement for all others.
     "proto/files/src/lib.rs",
     // The simulator substitutes its own disk for this file's trait.
@@ -27,6 +27,7 @@ const RENAMING: [&str; 27] = [
     "worker/src/run/array/container/environment.rs",
     "worker/src/run/array/task_dir.rs",
     // These files move entries that exist already.
+    "cli/client/src/proof/paid_model.rs",
     "cli/src/share.rs",
     "coordinator/src/history/location.rs",
     "worker/container/src/remove.rs",

@@ -153,6 +153,11 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
             "{name} holds the model of job {other}: choose another directory"
         )));
     }
+    if is_staged_training_directory(folder) {
+        return Err(Error::usage(format!(
+            "{name} holds an adapter that was paid for: choose another directory"
+        )));
+    }
     let client = context.client().await?;
     let job = client.job(&id).await?;
     if job.array.as_ref().and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm) {

@@ -1,6 +1,6 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
-use super::{line, next_steps, places, staged};
+use super::{earlier_model, line, next_steps, places, staged};
 use crate::{
     args::{ModelMarketArgs, TrainArgs},
     commands::{CliContext, progress},
@@ -119,6 +119,8 @@ pub(crate) async fn run(
     let directory =
         (!submission.detach).then(|| output_directory(submission.out, &job.name)).transpose()?;
     directory.iter().try_for_each(|directory| job.metadata().check(directory))?;
+    let replaced = directory.as_deref().map_or(Ok(None), earlier_model::plan_line)?;
+    let summary = replaced.map_or(summary.clone(), |line| format!("{summary}\n{line}"));
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
     follow_job(context, &client, &id, directory.as_deref(), Some(&job)).await
@@ -201,6 +203,7 @@ pub(crate) async fn save_results(
         output::note("Downloading the base model, which the proof and the trained model need.");
     }
     let uploads = prepared.map_or(&[][..], LanguageJob::uploads);
+    earlier_model::move_aside(directory, Some(&job.id))?;
     let mut proven = proof::make(client, job, directory, directory, uploads).await?;
     proven.value["model_path"] = json!(directory);
     if let Some(prepared) = prepared {

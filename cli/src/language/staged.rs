@@ -111,7 +111,9 @@ pub(super) async fn run(
     let job = local::context(&prepared);
     let run = TrainingRun::new(&job, prepared.tokens());
     check_pass_size(run, &plan)?;
-    let work = (vec![prepared.summary()], Some(prepared.input()));
+    let lines =
+        [prepared.summary()].into_iter().chain(super::earlier_model::plan_line(&directory)?);
+    let work = (lines.collect(), Some(prepared.input()));
     if !market.approve_input(context, work, (&plan, &pinned, &source))? {
         return Ok(());
     }
@@ -207,6 +209,7 @@ fn train(
             let (start, result) =
                 (adapter.as_ref().map(WeightFile::bytes), (steps.weights_step, model.trained()));
             return save_or_rescue(directory, |to| {
+                super::earlier_model::move_aside(to, None)?;
                 let outcome =
                     local::conclude((prepared, options), run, (&steps, false), model, to)?;
                 if !steps.diverged {

@@ -6,7 +6,7 @@ use crate::Result;
 use matrixai_tables::{PredictionTask, Recipe};
 use std::path::Path;
 
-const README: &str = "README.md";
+pub(super) const README: &str = "README.md";
 /// The README's first line. A README that starts differently belongs to the user and is not
 /// replaced.
 const TITLE: &str = "# A model trained with MatrixAI\n";
@@ -34,13 +34,13 @@ pub fn write_staged_readme(directory: &Path) -> Result<()> {
     write(&ModelDirectory(directory.to_owned()), Usage::StagedAdapter)
 }
 
+/// Whether the directory has a README that is not the user's.
+pub(super) fn is_generated(directory: &ModelDirectory) -> bool {
+    directory.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()))
+}
+
 pub(super) fn write(directory: &ModelDirectory, usage: Usage<'_>) -> Result<()> {
-    let is_generated = || {
-        directory
-            .read(README, README_BYTES_MAX)
-            .is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()))
-    };
-    if directory.has(README) && !is_generated() {
+    if directory.has(README) && !is_generated(directory) {
         return Ok(());
     }
     directory.write(README, text(usage).as_bytes())

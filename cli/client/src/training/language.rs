@@ -40,7 +40,7 @@ mod work;
 pub use choice::PredictedTimes;
 pub use job_file::LanguageFile;
 pub use local_output::LocalOutput;
-pub(crate) use metadata::mark_output_directory;
+pub(crate) use metadata::{MANIFEST, earlier_files, mark_output_directory};
 pub use metadata::{
     ModelMetadata, STAGES_MANIFEST, local_output_directory, metadata_file_names, output_directory,
     staged_output_directory,

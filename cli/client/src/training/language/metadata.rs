@@ -21,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(super) const MANIFEST: &str = ".matrixai";
+pub(crate) const MANIFEST: &str = ".matrixai";
 const RECEIPT: &str = "receipt.json";
 /// The file that marks the proof of a training in stages, relative to its output directory.
 pub const STAGES_MANIFEST: &str = "proof/stages.json";
@@ -143,10 +143,11 @@ impl ModelMetadata {
 /// earlier result. The directory is not created yet.
 ///
 /// # Errors
-/// Fails if the directory holds other files or cannot be written.
+/// Fails if the directory is a URL, holds other files or cannot be written.
 pub fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory =
         out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
+    crate::urls::refuse(&directory)?;
     let failed = |error: io::Error| Error::local(&format!("write {}", directory.display()), error);
     match fs::read_dir(&directory).map(|mut entries| entries.next().is_some()) {
         Ok(true) if !directory.join(MANIFEST).is_file() => {
@@ -186,8 +187,8 @@ pub fn local_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf>
     Ok(directory)
 }
 
-/// Returns the output directory for a training in stages. It may replace an earlier such training
-/// with its proof, but not the result of a training job.
+/// Returns the output directory for a training in stages. It may hold an earlier such training,
+/// which [`crate::proof::PaidModel`] moves aside, but not the result of a training job.
 ///
 /// # Errors
 /// Fails like [`output_directory`], and if the directory holds a receipt.
@@ -217,7 +218,7 @@ pub(crate) fn mark_output_directory(directory: &Path) -> io::Result<File> {
 }
 
 /// Lists the model files in `directory`. Fails if one of them was not written by MatrixAI.
-pub(super) fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
+pub(crate) fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
     let manifest = fs::read_to_string(directory.join(MANIFEST)).unwrap_or_default();
     let found: Vec<&str> = metadata_file_names()
         .chain([WEIGHTS, ADAPTER_WEIGHTS])
