@@ -47,6 +47,7 @@ mod public_access;
 mod renting;
 mod serving;
 mod shards;
+mod shared_options;
 mod sharing;
 mod snapshots;
 mod ssh;

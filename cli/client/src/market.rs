@@ -6,12 +6,14 @@
 //! returns only each machine's cheapest matching offer, and only one page of machines at a time.
 
 mod disputes;
+mod earlier;
 mod owners;
 mod shortage;
 mod verifiers;
 
 pub(crate) use disputes::is_affordable;
 pub use disputes::{OLDER_WORKER_VOTE, PLAYS_DISPUTES, plays_disputes, program_vote_text};
+pub use earlier::{EarlierRentals, rentals_by_job};
 pub use owners::{
     OWNERS_WANTED, Owned, count_owners, further_verifiers, owners_first, sole_verifying_owner,
 };

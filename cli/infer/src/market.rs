@@ -311,6 +311,16 @@ impl Buyer {
         Ok(found.map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
     }
 
+    /// Returns whether a machine that is on offer or already held has this much memory.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn has_machine_with(&self, terms: &MarketTerms, ram_bytes: u64) -> Result<bool> {
+        let held = self.held_machines(terms.query.as_deref().unwrap_or_default()).await?;
+        let offered = self.candidates(terms, ram_bytes).await?;
+        Ok(held.iter().chain(&offered).any(|of| of.ram_bytes >= ram_bytes))
+    }
+
     /// Counts the offered machines that match a query, but cannot be rented until they are measured.
     pub(crate) async fn count_unmeasured(&self, query: &str) -> Result<usize> {
         Ok(self.search(&[query], 0).await?.iter().filter(|of| !is_measured(of)).count())
@@ -380,16 +390,7 @@ impl Buyer {
 
     /// Returns the agreements of the account's jobs, including closed ones, by job.
     pub(crate) async fn rentals(&self) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
-        let agreements = self.client.list_orders(self.account.clone(), true).await?.agreements;
-        let (mut by_job, mut job_of_order) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
-        // A replacement's order has its own id, which the agreement that it replaces names.
-        for agreement in agreements.into_iter().rev() {
-            let job: Vec<u8> =
-                job_of_order.get(&agreement.order).unwrap_or(&agreement.order).clone();
-            job_of_order.insert(agreement.again.clone(), job.clone());
-            by_job.entry(job).or_default().push(agreement);
-        }
-        Ok(by_job)
+        matrixai_client::market::rentals_by_job(&self.client, &self.account).await
     }
 
     /// Returns what these jobs' royalties have cost or still reserve, in minor units including fees,

@@ -4,7 +4,7 @@
 use crate::{
     checking::{Checking, short_ids},
     market::{Buyer, Candidate, MarketTerms},
-    shortage::{EarlierRentals, shortage},
+    shortage::shortage,
 };
 use matrixai_answers::{ModelShape, PinnedModel};
 use matrixai_client::{
@@ -12,7 +12,7 @@ use matrixai_client::{
     catalog::{CatalogListing, royalty_limit},
     duration,
     format::{self, count, short_id},
-    market::{OWNERS_WANTED, count_owners, owners_first, sole_verifying_owner},
+    market::{EarlierRentals, OWNERS_WANTED, count_owners, owners_first, sole_verifying_owner},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -314,7 +314,7 @@ impl Plan {
         let checking = Checking::of(buyer, terms, provers, stage_bytes, is_array_job).await?;
         let (mut helpers, mut earlier) = (Vec::new(), EarlierRentals::default());
         if !terms.uses_own_machines {
-            earlier = EarlierRentals::of(buyer).await?;
+            earlier = EarlierRentals::of(&buyer.client, &buyer.account).await?;
             if is_array_job
                 && terms.verifiers.placement().is_none()
                 && checking.verifiers.is_empty()

@@ -3,55 +3,10 @@
 use crate::market::{Buyer, Candidate, MarketTerms};
 use matrixai_answers::PinnedModel;
 use matrixai_client::{
-    Error, JobState, Result,
-    format::{self, count, short_id},
-    market::is_named_by,
+    Error, Result,
+    format::{self, count},
+    market::{EarlierRentals, is_named_by},
 };
-use matrixai_proto::v1;
-
-/// The maximum numbers of the account's jobs that are examined, and that a sentence names.
-const JOBS_MAX: u32 = 1_000;
-const NAMED_MAX: usize = 8;
-
-/// The machines that the buyer's open jobs rent, which no further job can rent.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct EarlierRentals {
-    /// The id of each job, with that of one of its machines.
-    rentals: Vec<(Vec<u8>, Vec<u8>)>,
-}
-
-impl EarlierRentals {
-    pub(crate) async fn of(buyer: &Buyer) -> Result<Self> {
-        let jobs = buyer.client.list_jobs(buyer.account.clone(), JOBS_MAX).await?;
-        let open: Vec<&v1::Job> = jobs.iter().filter(|job| JobState::of(job).is_open()).collect();
-        if open.is_empty() {
-            return Ok(Self::default());
-        }
-        let (by_job, mut rentals) = (buyer.rentals().await?, Vec::new());
-        for job in open {
-            let current =
-                by_job.get(&job.id).into_iter().flatten().filter(|of| of.closed.is_empty());
-            rentals.extend(current.map(|agreement| (job.id.clone(), agreement.machine.clone())));
-        }
-        Ok(Self { rentals })
-    }
-
-    /// Says how many machines the jobs rent and how to free them, unless they rent none.
-    pub(crate) fn describe(&self) -> Option<String> {
-        let mut jobs: Vec<String> = self.rentals.iter().map(|(job, _)| short_id(job)).collect();
-        jobs.dedup();
-        let machines = count(self.rentals.len() as u64, "machine");
-        let subject = match jobs.len() {
-            0 => return None,
-            1 => "1 earlier job of yours still rents".to_owned(),
-            several => format!("{several} earlier jobs of yours still rent"),
-        };
-        let frees = if jobs.len() > NAMED_MAX { "frees some of" } else { "frees" };
-        let them = if self.rentals.len() == 1 { "it" } else { "them" };
-        jobs.truncate(NAMED_MAX);
-        Some(format!("{subject} {machines}, and `matrixai stop {}` {frees} {them}", jobs.join(" ")))
-    }
-}
 
 /// Returns the refusal of a plan for which `all`, the machines that its terms allow, do not suffice.
 pub(crate) async fn shortage(
@@ -74,12 +29,12 @@ pub(crate) async fn shortage(
         unmeasured = buyer.count_unmeasured(terms.query.as_deref().unwrap_or_default()).await?;
         rented = buyer.client.list_machines().await?;
         rented.retain(|machine| !machine.agreement.is_empty());
-        earlier = EarlierRentals::of(buyer).await?;
+        earlier = EarlierRentals::of(&buyer.client, &buyer.account).await?;
     }
     let (text, advice) = match &terms.listing {
         Some(listing) => {
             rented.retain(|machine| is_named_by(&listing.terms.hosts, machine));
-            earlier.rentals.retain(|(_, id)| rented.iter().any(|host| host.id == *id));
+            earlier.retain(|id| rented.iter().any(|host| host.id == id));
             (of_hosts(terms, &needed, free, rented.len()), "")
         }
         None => {

@@ -70,6 +70,14 @@ fn assert_shortage(result: Result<RentalPlan>, reason: &str) {
 }
 
 #[test]
+fn several_machines_get_a_single_round_only_on_request() {
+    let cluster = FakeCluster::with(three_owners());
+    let rounds = |rental: RentalOptions| plan(&cluster, ROUNDS, &rental).unwrap().spec.rounds;
+    assert_eq!((rounds(on(3)), rounds(on(1))), (2, 1));
+    assert_eq!(rounds(RentalOptions { rounds: Some(1), ..on(3) }), 1);
+}
+
+#[test]
 fn rounds_rent_three_machines_of_similar_speed_and_different_owners() {
     let others =
         [machine("ann-2", "0.1"), machine("dan-1", "0.05").gops(4), machine("eve-1", "0.4")];

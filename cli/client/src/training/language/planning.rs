@@ -22,7 +22,10 @@ use crate::{
     money,
     training::{RentalOptions, split_speed},
 };
-use crate::{encryption::ModelEncryption, market::VerifierQuery};
+use crate::{
+    encryption::ModelEncryption,
+    market::{EarlierRentals, VerifierQuery},
+};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::{
     language::{MARKED_ANSWERS_RULES_VERSION, Precision},
@@ -140,7 +143,16 @@ impl LanguageJob {
                 self.plan_on(&market, terms).await
             }
             planned => planned,
-        }?;
+        };
+        let plan = match plan {
+            Err(error) if error.name() == "no_machines" => {
+                let earlier = EarlierRentals::of(client, &market.buyer).await?.describe();
+                return Err(
+                    error.with_detail(earlier.map(|text| format!("; {text}")).unwrap_or_default())
+                );
+            }
+            planned => planned?,
+        };
         if !plan.has_older_worker {
             return Ok(plan);
         }

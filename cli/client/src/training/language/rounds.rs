@@ -167,6 +167,8 @@ fn split_into_rounds(
         (steps / shortest.max(STEPS_MIN))
             .min(enough)
             .max(steps.div_ceil(STEPS_PER_ROUND_MAX))
+            // Machines that average their weights only once reach a much higher loss.
+            .max(if machines > 1 { steps.min(2) } else { 1 })
             .min(ROUNDS_MAX)
     });
     if !(1..=steps).contains(&rounds) {
