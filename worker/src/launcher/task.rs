@@ -266,8 +266,10 @@ impl TaskExecutor {
             let (input, pipe) = Input::open()?;
             (self.stdin, stdin) = (input, pipe.into());
         }
-        // The build of a Python environment requests no cores.
-        let threads = (request.cores > 0)
+        // The build of a Python environment requests no cores. The number of threads and the buffering
+        // can change a verified program's output, so it gets no default that older workers lack.
+        let is_unbuffered = !setup.is_verified || self.container.is_some();
+        let threads = (request.cores > 0 && !setup.has_whole_machine && !setup.is_verified)
             .then(|| THREAD_VARIABLES.map(|name| (name, request.cores.to_string())));
         let mut command = Command::new(&self.program_lookup.2);
         command
@@ -276,7 +278,7 @@ impl TaskExecutor {
             .env("PATH", PATH)
             .env("HOME", working_dir)
             // Without this, Python buffers 8 KiB of output, which a killed task would lose.
-            .env("PYTHONUNBUFFERED", "1")
+            .envs(is_unbuffered.then_some(("PYTHONUNBUFFERED", "1")))
             .envs(threads.into_iter().flatten())
             .envs(setup.base_env.iter().map(verbatim))
             .env("MATRIXAI_JOB", &setup.job)

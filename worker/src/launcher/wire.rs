@@ -65,6 +65,12 @@ pub(crate) struct JobSetup {
     /// The settings of a task that waits for its owner instead of running `argv`.
     #[prost(message, optional, tag = "31")]
     pub(crate) interaction: Option<v1::Interaction>,
+    /// Whether the task has the machine to itself, so that its thread pools need no limit.
+    #[prost(bool, tag = "32")]
+    pub(crate) has_whole_machine: bool,
+    /// Whether the job is a verified program, whose environment must equal that on older workers.
+    #[prost(bool, tag = "33")]
+    pub(crate) is_verified: bool,
 }
 
 /// A part of the standard input of the running task.

@@ -203,10 +203,19 @@ fn the_default_environment_follows_the_request_and_yields_to_the_job() {
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let own = Variable { name: "OMP_NUM_THREADS".to_owned(), value: "7".to_owned() };
-        let cases = [(1, None, "1 1\n"), (2, None, "1 2\n"), (1, Some(own), "1 7\n")];
-        for (number, (cores, variable, expected)) in (1u8..).zip(cases) {
-            let script = "echo $PYTHONUNBUFFERED $OMP_NUM_THREADS";
-            let mut lease = ArrayTask { job: vec![number; 20], cores, ..array(1, script, &[]) };
+        let task =
+            |cores| ArrayTask { cores, ..array(1, "echo $PYTHONUNBUFFERED $OMP_NUM_THREADS", &[]) };
+        let rented = |cores| ArrayTask { agreement: vec![9; 20], ..task(cores) };
+        let cases = [
+            (task(1), None, "1 1\n"),
+            (task(2), None, "1 2\n"),
+            (task(1), Some(own), "1 7\n"),
+            (rented(1), None, "1\n"),
+            (rented(2), None, "1 2\n"),
+            (ArrayTask { verified: true, ..task(2) }, None, "\n"),
+        ];
+        for (number, (lease, variable, expected)) in (1u8..).zip(cases) {
+            let mut lease = ArrayTask { job: vec![number; 20], ..lease };
             lease.program.as_mut().unwrap().env.extend(variable);
             link.assign(&format!("array/{number}/1"), Task::Array(lease)).await;
             let task = done(&mut link, &fake.store).await.remove(0);

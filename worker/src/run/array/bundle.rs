@@ -179,7 +179,11 @@ async fn prepare(
             meter.report(job, array, packed.saturating_add(pulled));
             let caches = planning::CacheSettings {
                 job_env: program.env.iter().cloned().collect(),
-                mount_points: volumes.iter().map(|mount| mount.path.clone()).collect(),
+                mount_points: volumes
+                    .iter()
+                    .zip(&array.volumes)
+                    .map(|(mount, grant)| (mount.path.clone(), grant.writable))
+                    .collect(),
                 is_workspace: prepared.is_workspace(),
             };
             let mut plan = planning::complete(plan, job, &container, caches).await?;

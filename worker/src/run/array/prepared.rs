@@ -58,7 +58,13 @@ impl PreparedJob {
             name: name.clone(),
             value: value.clone(),
         };
+        let spec = &array.spec;
+        let is_alone = spec.tasks == 1 || spec.per_machine == 1 || spec.gang;
         JobSetup {
+            // One core is the default, and says nothing about a machine that is paid for as a whole.
+            has_whole_machine: spec.form.cores == 1
+                && (self.is_workspace() || is_alone && array.agreement.is_some()),
+            is_verified: array.verified,
             argv: if let Work::Command(argv) = &program.work { argv.clone() } else { Vec::new() },
             env: program.env.iter().map(variable).collect(),
             job: hex::encode(array.job),

@@ -29,8 +29,8 @@ use std::{
 #[derive(Debug, Default)]
 pub(in crate::run::array) struct CacheSettings {
     pub(in crate::run::array) job_env: BTreeMap<String, String>,
-    /// The paths at which the job's volumes are mounted.
-    pub(in crate::run::array) mount_points: Vec<String>,
+    /// The paths at which the job's volumes are mounted, and whether each is writable.
+    pub(in crate::run::array) mount_points: Vec<(String, bool)>,
     pub(in crate::run::array) is_workspace: bool,
 }
 
@@ -43,8 +43,10 @@ impl CacheSettings {
             return None;
         }
         let overlaps_volume = |dir: &String| {
-            let overlaps = |mount: &String| {
-                Path::new(dir).starts_with(mount) || Path::new(mount).starts_with(dir)
+            // A read-only volume above the cache was not meant for it, and would break downloads.
+            let overlaps = |(mount, is_writable): &(String, bool)| {
+                *is_writable && Path::new(dir).starts_with(mount)
+                    || Path::new(mount).starts_with(dir)
             };
             self.mount_points.iter().any(overlaps)
         };
@@ -219,10 +221,13 @@ mod tests {
             ("/root/.cache/torch", shared),
             ("/data", shared),
         ] {
-            let mount_points = vec![mount_point.to_owned()];
+            let mount_points = vec![(mount_point.to_owned(), true)];
             let caches = CacheSettings { mount_points, ..CacheSettings::default() };
             assert_eq!(caches.location("huggingface", &roots).as_deref(), Some(expected));
         }
+        let mount_points = vec![("/root".to_owned(), false)];
+        let caches = CacheSettings { mount_points, ..CacheSettings::default() };
+        assert_eq!(caches.location("huggingface", &roots).as_deref(), Some(shared));
         let job_env = BTreeMap::from([("XDG_CACHE_HOME".to_owned(), "/data".to_owned())]);
         let caches = CacheSettings { job_env, ..CacheSettings::default() };
         assert_eq!(caches.location("torch", &roots), None);
