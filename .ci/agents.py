@@ -103,6 +103,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         started, upstream = time.monotonic(), http.client.HTTPConnection(self.server.upstream)
+        # The server answers only under its own address.
+        del self.headers["host"]
         upstream.request("POST", self.path, self.rfile.read(int(self.headers["content-length"])), dict(self.headers))
         response = upstream.getresponse()
         exchange = Exchange(self.path.partition("?")[0], response.status)

@@ -3,14 +3,12 @@
 
 pub mod elements;
 
-use self::elements::{FUNCTION_CLOSE, FUNCTION_OPEN, read_parameters};
+use self::elements::{FUNCTION_CLOSE, FUNCTION_OPEN, HERMES_CLOSE, HERMES_OPEN, read_parameters};
 use crate::version::FrontendVersion;
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 use std::{collections::BTreeMap, sync::Arc};
 
-const HERMES_OPEN: &str = "<tool_call>";
-const HERMES_CLOSE: &str = "</tool_call>";
 const MISTRAL_OPEN: &str = "[TOOL_CALLS]";
 /// The markers before the arguments and before the id of a call in [`CallSyntax::Marked`].
 pub const MISTRAL_ARGUMENTS: &str = "[ARGS]";
@@ -204,7 +202,8 @@ impl ToolCallParser {
                 rest = if HERMES_CLOSE.starts_with(rest) { "" } else { rest };
             } else {
                 let from = first.len_utf8();
-                let end = self.find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);
+                let end =
+                    self.find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);
                 content.push_str(&rest[..end]);
                 rest = &rest[end..];
             }

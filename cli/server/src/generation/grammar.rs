@@ -19,7 +19,10 @@ use matrixai_proto::v1;
 use matrixai_texts::{
     reasoning::ReasoningPhase,
     tokenizer::ModelTokenizer,
-    tool_calls::{CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID, elements::FUNCTION_CLOSE},
+    tool_calls::{
+        CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID,
+        elements::FUNCTION_CLOSE,
+    },
 };
 use serde_json::Value;
 use std::{fmt::Display, sync::Arc, thread};

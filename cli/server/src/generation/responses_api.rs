@@ -266,7 +266,14 @@ impl ApiWriter for ResponsesWriter {
 
     /// Codex measures the time between events, which a comment does not reset.
     fn keep_alive(&mut self) -> String {
-        self.event("in_progress", json!({ "response": self.response("in_progress", None) }));
+        let mut response = self.response("in_progress", None);
+        // Clients replace their snapshot with this response, so it must include the open item.
+        if let Some(kind) = self.open {
+            let text = self.text(kind).clone();
+            let item = self.text_item(kind, "in_progress", &[kind.part(&text)]);
+            response["output"] = json!([self.items.as_slice(), &[item]].concat());
+        }
+        self.event("in_progress", json!({ "response": response }));
         mem::take(&mut self.events)
     }
 

@@ -58,7 +58,11 @@ pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<ChatReque
 }
 
 /// Appends a message's turns. Each result of a tool is a turn of its own, which precedes the message's text.
-fn read_message(param: Param, turns: &mut Vec<ConversationTurn>, tools: &mut ToolUse) -> ApiResult<()> {
+fn read_message(
+    param: Param,
+    turns: &mut Vec<ConversationTurn>,
+    tools: &mut ToolUse,
+) -> ApiResult<()> {
     let mut fields = param.object()?;
     let role = fields.require("role")?.one_of(&[USER, ASSISTANT, SYSTEM])?;
     let content = fields.require("content")?;

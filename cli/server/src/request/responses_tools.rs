@@ -122,7 +122,9 @@ impl DeclaredTool {
         if let Some(namespace) = &self.namespace {
             item["namespace"] = json!(namespace);
         }
-        let parsed = || arguments.parse::<Value>().ok().filter(Value::is_object).unwrap_or_else(|| json!({}));
+        let parsed = || {
+            arguments.parse::<Value>().ok().filter(Value::is_object).unwrap_or_else(|| json!({}))
+        };
         item[field] = match self.kind {
             ToolKind::Function => json!(arguments),
             // Without its argument, the call reaches the tool as it is, which reports the mistake.

@@ -46,7 +46,14 @@ pub(super) enum ToolChoice {
 
 impl ToolUse {
     pub(super) const fn new(is_parallel: bool) -> Self {
-        Self { definitions: Vec::new(), callable: Vec::new(), aliases: BTreeMap::new(), deferred: BTreeSet::new(), is_required: false, is_parallel }
+        Self {
+            definitions: Vec::new(),
+            callable: Vec::new(),
+            aliases: BTreeMap::new(),
+            deferred: BTreeSet::new(),
+            is_required: false,
+            is_parallel,
+        }
     }
 
     /// Reads the tools of a chat completion.
@@ -93,16 +100,23 @@ impl ToolUse {
         self.add(
             json!({ "type": "function", "function": shown }),
             read_function(name, function, schema_name)?,
-        )
+        )?;
+        // Deferred functions come last. Claude Code moves one within its list after a tool search, which
+        // would otherwise invalidate the prefix cache.
+        if !is_deferred {
+            let first_deferred = self.definitions.len().saturating_sub(self.deferred.len() + 1);
+            self.definitions[first_deferred..].rotate_right(1);
+        }
+        Ok(())
     }
 
     /// Returns the text by which a tool search's result refers to a function. A deferred function's
     /// definition moves there, because the prompt begins with the list of tools, and a new entry in
     /// that list would invalidate the whole prefix cache.
     pub(super) fn show_reference(&mut self, name: &str) -> String {
-        let is_deferred = self.deferred.remove(name);
-        let position = self.definitions.iter().position(|tool| tool["function"]["name"] == name);
-        match position.filter(|_| is_deferred).map(|index| self.definitions.remove(index)) {
+        let find = || self.definitions.iter().position(|tool| tool["function"]["name"] == name);
+        let position = self.deferred.remove(name).then(find).flatten();
+        match position.map(|index| self.definitions.remove(index)) {
             Some(tool) => format!("You can call the function {name}: {}", tool["function"]),
             None => format!("You can call the function {name}."),
         }

@@ -46,8 +46,10 @@ fn after_result(content: &Value) -> Value {
 fn each_tool_of_a_client_is_offered_and_its_call_has_the_tools_own_item() {
     let scripted = ScriptedServer::start(TEMPLATE, &[]);
     let find = json!({ "type": "function", "name": "find" });
-    let wiki = json!({ "type": "namespace", "name": "wiki", "description": "Ours.", "tools": [find] });
-    let in_wiki = json!({ "type": "function_call", "namespace": "wiki", "name": "find", "arguments": "{}" });
+    let wiki =
+        json!({ "type": "namespace", "name": "wiki", "description": "Ours.", "tools": [find] });
+    let in_wiki =
+        json!({ "type": "function_call", "namespace": "wiki", "name": "find", "arguments": "{}" });
     let operation = json!({ "type": "delete_file", "path": "a" });
     // Each row has a tool, the name that the model sees, its call's name and arguments, and the item.
     for (tool, shown, written, arguments, expected) in [
@@ -102,7 +104,10 @@ fn each_tool_of_a_client_is_offered_and_its_call_has_the_tools_own_item() {
         ] {
             let second = prompt(&scripted, RESPONSES, with(&first, more));
             let history = second.strip_prefix(&offered).unwrap();
-            assert!(history.starts_with(&format!("<tool_call>{{\"name\": \"{shown}\"")), "{history}");
+            assert!(
+                history.starts_with(&format!("<tool_call>{{\"name\": \"{shown}\"")),
+                "{history}"
+            );
             assert!(history.ends_with("[tool]Done[assistant]"), "{history}");
         }
     }
@@ -135,7 +140,10 @@ fn anthropics_client_tools_are_offered_and_a_hosted_one_cannot_be_demanded() {
     ]);
     let request = json!({ "messages": [user(json!("Hi"))], "tools": tools });
     let text = prompt(&scripted, MESSAGES, request.clone());
-    assert!(["restart", "old_str", long.as_str()].iter().all(|word| text.contains(*word)), "{text}");
+    assert!(
+        ["restart", "old_str", long.as_str()].iter().all(|word| text.contains(*word)),
+        "{text}"
+    );
     assert!(!text.contains("web_search"), "{text}");
     let demand = json!({ "tool_choice": { "type": "tool", "name": "web_search" } });
     let reply = scripted.server.call("POST", MESSAGES, &with(&body(request), demand).to_string());
@@ -150,7 +158,10 @@ fn no_part_of_a_result_fails_a_request() {
     let called = json!({ "type": "function_call", "call_id": "1", "name": "f", "arguments": "{}" });
     for (part, shown) in [
         (json!({ "type": "image", "source": data }), note("image")),
-        (json!({ "type": "input_image", "image_url": "data:,", "detail": "high" }), note("input_image")),
+        (
+            json!({ "type": "input_image", "image_url": "data:,", "detail": "high" }),
+            note("input_image"),
+        ),
         (json!({ "type": "document", "source": data }), note("document")),
         (json!({ "type": "hologram" }), note("hologram")),
         (json!({ "type": "document", "source": { "type": "text", "data": "Tea" } }), "Tea".into()),
@@ -184,10 +195,12 @@ fn a_tool_that_a_search_loads_leaves_the_start_of_the_prompt_unchanged() {
     let scripted = ScriptedServer::start(TEMPLATE, &[]);
     let (search, found) = (json!({ "name": "f" }), json!({ "name": "g", "defer_loading": true }));
     let question = with(&user(json!("Hi")), json!({ "output_config": { "effort": "low" } }));
-    let first = prompt(&scripted, MESSAGES, json!({ "messages": [question], "tools": [search] }));
+    let unused = json!({ "name": "placeholder", "defer_loading": true });
+    let tools = json!([unused, search]);
+    let first = prompt(&scripted, MESSAGES, json!({ "messages": [question], "tools": tools }));
     let searched = after_result(&json!([{ "type": "tool_reference", "tool_name": "g" }]));
     let messages = json!([question, searched[0], searched[1]]);
-    let second = body(json!({ "messages": messages, "tools": [search, found] }));
+    let second = body(json!({ "messages": messages, "tools": [search, unused, found] }));
     let message = scripted.writing(&call("g", &json!({}))).post(MESSAGES, &second);
     assert_eq!(message["content"][0]["name"], "g");
     let shown = r#"[tool]You can call the function g: {"name":"g"}"#;

@@ -85,9 +85,18 @@ fn calls_are_separated_from_content_even_if_a_tag_is_missing() {
 }
 
 #[test]
+fn a_missing_tag_does_not_merge_two_calls() {
+    let scripted = ScriptedServer::start(CODER, &[]);
+    let text = [call("<parameter=a>\none\n"), call(&element("a", "two"))].join("\n");
+    let (_, arguments) = answer(&scripted, &text, &request(&json!({ "type": "string" }), false));
+    assert_eq!(arguments, [json!({ "a": "one" }), json!({ "a": "two" })]);
+}
+
+#[test]
 fn a_grammar_enforces_the_elements_or_else_a_json_object() {
     let scripted = ScriptedServer::start(CODER, &[]);
-    let (text, colour) = (json!({ "type": "string" }), json!({ "type": "string", "enum": ["red"] }));
+    let (text, colour) =
+        (json!({ "type": "string" }), json!({ "type": "string", "enum": ["red"] }));
     let short = json!({ "type": "string", "maxLength": 1 });
     for (schema, content, expected) in [
         (&text, element("a", "x\ny") + &element("b", "1"), Some(json!({ "a": "x\ny", "b": 1 }))),

@@ -3,6 +3,9 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+/// The tags around a call, which this format shares with that of Hermes.
+pub(super) const HERMES_OPEN: &str = "<tool_call>";
+pub(super) const HERMES_CLOSE: &str = "</tool_call>";
 pub const FUNCTION_OPEN: &str = "<function=";
 pub const FUNCTION_CLOSE: &str = "</function>";
 pub const PARAMETER_OPEN: &str = "<parameter=";
@@ -39,7 +42,15 @@ fn split_value<'a>(text: &'a str, schema: &Value) -> Option<(&'a str, &'a str)> 
         is_end.then_some((&text[..offset], rest))
     });
     // Models sometimes omit the closing tag, before the end of the call or the next parameter.
-    let (value, rest) = closed.or_else(|| Some(text.split_at(text.find(FUNCTION_CLOSE)?)))?;
+    let begins_call = |rest: &str| {
+        let rest = rest.trim_start().trim_start_matches(HERMES_CLOSE);
+        rest.trim_start().trim_start_matches(HERMES_OPEN).trim_start().starts_with(FUNCTION_OPEN)
+    };
+    let mut call_ends = text.match_indices(FUNCTION_CLOSE).map(|(offset, _)| offset);
+    let call_end = call_ends.find(|offset| begins_call(&text[offset + FUNCTION_CLOSE.len()..]));
+    let closed = closed.filter(|(value, _)| call_end.is_none_or(|end| value.len() < end));
+    let unclosed = || Some(text.split_at(call_end.or_else(|| text.find(FUNCTION_CLOSE))?));
+    let (value, rest) = closed.or_else(unclosed)?;
     let next = value.match_indices(PARAMETER_OPEN).map(|(offset, _)| offset).find(|offset| {
         let name = value[offset + PARAMETER_OPEN.len()..].split_once('>');
         value[..*offset].ends_with('\n')
