@@ -75,10 +75,9 @@ pub fn models_table<'a>(
             .collect();
         let cells = vec![
             model.names().join(", "),
-            state.as_str().replace('_', " "),
+            format!("{}{remark}", state.as_str().replace('_', " ")),
             rounded(model.price),
             place.to_owned(),
-            version.map_or_else(String::new, |of| format!("{}{remark}", of.short())),
             rental.map_or_else(String::new, |of| {
                 format!("{} ({} to {})", replicas.ready, of.replicas_min, of.replicas_max)
             }),
@@ -87,6 +86,8 @@ pub fn models_table<'a>(
             }),
             budget.map_or_else(String::new, |_| rounded(fleet.committed_ever)),
             checks.join(", "),
+            // A narrow terminal drops the last columns first.
+            version.map_or_else(String::new, |of| of.short().to_owned()),
         ];
         let value = json!({
             "name": name, "names": model.options.names(), "model": model.options.model, "place": place, "state": state, "reason": reason,
@@ -107,11 +108,11 @@ pub fn models_table<'a>(
             "state",
             "MAI/M tokens",
             "place",
-            "version",
             "replicas",
             "MAI today",
             "MAI in all",
             "checks",
+            "version",
         ],
         models.map(row),
     )

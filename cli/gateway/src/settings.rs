@@ -263,6 +263,10 @@ impl GatewaySettings {
     /// # Errors
     /// Fails with the names that exist.
     pub fn model(&mut self, name: &str) -> Result<&mut ModelEntry> {
+        if let Some(model) = self.aliases().get(name) {
+            let text = format!("{name:?} is an alias, so name its model {model:?} instead");
+            return Err(Error::refused(text).named("not_found"));
+        }
         let missing = not_found("model", name, self.models.iter().map(|of| &of.options.name));
         self.models.iter_mut().find(|of| of.options.name == name).ok_or(missing)
     }

@@ -90,7 +90,7 @@ pub(crate) struct AddModelArgs {
     pub(crate) served: ServedModelArgs,
     /// Further name by which requests select the model, for clients that ask for a fixed one. May be
     /// repeated.
-    #[arg(long = "alias", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "alias", value_name = "NAME", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) aliases: Vec<String>,
     /// Amount that a million tokens count towards a key's --daily-budget, in MAI; by default their cost
     /// on busy rented machines, and otherwise 0.
@@ -155,10 +155,10 @@ pub(crate) struct SetModelArgs {
     /// Name of the model.
     pub(crate) name: String,
     /// Give the model this further name. An alias of another model moves to this one. May be repeated.
-    #[arg(long = "alias", value_name = "ALIAS", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "alias", value_name = "ALIAS", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) aliases: Vec<String>,
     /// Take this alias from the model. May be repeated.
-    #[arg(long = "remove-alias", value_name = "ALIAS")]
+    #[arg(long = "remove-alias", value_name = "ALIAS", value_delimiter = ',')]
     pub(crate) removed_aliases: Vec<String>,
     /// Amount that a million tokens count towards a key's --daily-budget, in MAI.
     #[arg(long, value_name = "MAI", value_parser = amount)]

@@ -246,13 +246,15 @@ pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: For
 
 pub(super) fn remove(directory: &GatewayDirectory, name: &str, format: Format) -> Result<()> {
     directory.existing_settings()?;
+    let mut aliases = String::new();
     directory.change(|settings| {
-        settings.model(name)?;
+        aliases = settings.model(name)?.aliases.join(", ");
         settings.models.retain(|model| model.options.name != name);
         Ok(())
     })?;
-    output::show(format, &json!({ "result": "done", "name": name }), || {
-        format!("The model {name} was removed.")
+    output::show(format, &json!({ "result": "done", "name": name }), || match aliases.as_str() {
+        "" => format!("The model {name} was removed."),
+        _ => format!("The model {name} was removed together with its aliases: {aliases}."),
     });
     Ok(())
 }

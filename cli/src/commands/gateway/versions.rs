@@ -182,6 +182,12 @@ async fn rented_version(
             .with_hint(ADD_INSTEAD));
     }
     let pinned = PinnedBundle::new(model.source.describe(model.context), transfer::random()?)?;
+    let needed = pinned.model.memory_bytes(&pinned.model.all_layers());
+    if stages == 1 && !buyer.has_machine_with(&model.terms, needed).await? {
+        return Err(Error::refused("no available machine has enough memory for the new version")
+            .named("no_machines")
+            .with_hint(ADD_INSTEAD));
+    }
     Ok((version_with(&model.hash(&pinned), options), pinned.model.all_layers().end))
 }
 
