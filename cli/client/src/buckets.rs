@@ -224,6 +224,10 @@ fn sign(transfers: &v1::BucketTransfers) -> Result<v1::BucketSignatures> {
     for object in inputs().chain(prefix) {
         let Entry::Vacant(entry) = buckets.entry(object.bucket.as_str()) else { continue };
         let bucket = entry.insert(Bucket::open(&settings, &object.bucket)?);
+        // A job keeps the addressing style with which it was submitted.
+        if is_renewal && !object.url.starts_with(&bucket.object("").url) {
+            *bucket = Bucket::open(&settings.with_other_addressing_style(), &object.bucket)?;
+        }
         if !object.url.starts_with(&bucket.object("").url) {
             return Err(Error::usage(format!(
                 "the job reads or writes {}, which the AWS settings do not lead to",

@@ -127,6 +127,13 @@ pub enum Notice {
     },
     /// Some paths of a directory will not be uploaded.
     PathsNotSent(OmittedGroup),
+    /// Several input directories have the same name, so the tasks see them as one.
+    InputsMerged {
+        /// The directory's path in the tasks' working directory.
+        directory: String,
+        /// The paths or URLs of the inputs.
+        sources: Vec<String>,
+    },
     /// A request to a container image registry failed, and will be repeated.
     RegistryRetry {
         /// The time until the request to the registry is repeated.
@@ -226,6 +233,12 @@ impl fmt::Display for Notice {
                 crate::format::bytes(*bytes)
             ),
             Self::PathsNotSent(group) => write!(f, "not sent: {group}"),
+            Self::InputsMerged { directory, sources } => write!(
+                f,
+                "The inputs {} are merged into one directory, {directory}. To keep them apart, give \
+                 one another name, as in --input NAME=PATH.",
+                sources.join(", ")
+            ),
             Self::RegistryRetry { delay, last_error } => write!(
                 f,
                 "Retrying the registry in {:.1} \

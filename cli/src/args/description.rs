@@ -118,7 +118,7 @@ describe! {
         "job": S::Job(
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
-            | Job::Events { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
+            | Job::Events { .. } | Job::Logs(_) | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
             | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
         ) => CONNECTS,
         "volume": S::Volume(

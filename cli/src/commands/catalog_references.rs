@@ -66,7 +66,7 @@ pub(super) async fn job_file_text(context: &CliContext, path: &Path) -> Result<S
                 inner.iter_mut().filter(|_| key != "env").map(|(key, of)| (key.as_str(), of)),
             ),
             Value::Array(items) => pending.extend(items.iter_mut().map(|item| (key, item))),
-            Value::String(name) if PATH_KEYS.contains(&key) && is_reference(&*name) => {
+            Value::String(name) if PATH_KEYS.contains(&key) && reference_start(name).is_some() => {
                 let accepts_use = matches!(key, "wasm" | "inputs" | "model");
                 resolve_names(context, [name], accepts_use).await?;
                 is_changed = true;
@@ -90,11 +90,23 @@ async fn resolve_paths(
     paths: impl IntoIterator<Item = &mut PathBuf>,
     accepts_use: bool,
 ) -> Result<()> {
-    for path in paths.into_iter().filter(|path| is_reference(path.as_path())) {
-        let (client, reference) = (context.client().await?, path.display().to_string());
-        *path = client.resolve_listing(&context.signer()?, &reference, accepts_use).await?;
+    for path in paths {
+        let text = path.display().to_string();
+        let Some(start) = reference_start(&text) else { continue };
+        let ((name, reference), client) = (text.split_at(start), context.client().await?);
+        let mut resolved = std::ffi::OsString::from(name);
+        resolved.push(client.resolve_listing(&context.signer()?, reference, accepts_use).await?);
+        *path = resolved.into();
     }
     Ok(())
+}
+
+/// Returns the position of the reference in `catalog:…`, or in the input `NAME=catalog:…`.
+fn reference_start(text: &str) -> Option<usize> {
+    if is_reference(text) {
+        return Some(0);
+    }
+    text.split_once('=').filter(|(_, source)| is_reference(source)).map(|(name, _)| name.len() + 1)
 }
 
 async fn resolve_names(

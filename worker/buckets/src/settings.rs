@@ -54,6 +54,12 @@ impl AwsSettings {
         Self::read(env::vars_os().collect())
     }
 
+    /// Returns these settings with the other addressing style.
+    #[must_use]
+    pub fn with_other_addressing_style(&self) -> Self {
+        Self { uses_virtual_hosts: !self.uses_virtual_hosts, ..self.clone() }
+    }
+
     pub(crate) fn read(variables: Variables) -> Result<Self> {
         let configuration = Configuration::read(&variables)?;
         let endpoint = configuration.endpoint("s3");

@@ -1,6 +1,6 @@
 //! Turns a job's `s3://` inputs and its `upload_to` into the transfers of its bundle.
 
-use super::ArraySpec;
+use super::{ArraySpec, inputs::Input};
 use crate::{
     Error, Notice, Observer, Result, TransferDirection,
     buckets::{self, LIFETIME_S_MAX, LIFETIME_S_MIN, NamedObjects, OBJECTS_MAX, is_bucket_url},
@@ -18,21 +18,19 @@ const KNOWN_OUTPUTS_MAX: u64 = 10_000;
 /// The default lifetime of URLs that temporary credentials sign, in seconds. Sessions often last an hour.
 const TEMPORARY_LIFETIME_S: u32 = 3_600;
 
-fn find(spec: &ArraySpec) -> impl Iterator<Item = Result<NamedObjects>> {
-    spec.inputs
-        .iter()
-        .filter(|path| is_bucket_url(path))
-        .map(|url| NamedObjects::find(&url.to_string_lossy()))
+/// Lists the objects of each bucket input, together with the name that the job gives that input.
+fn find(spec: &ArraySpec) -> impl Iterator<Item = Result<(Option<&str>, NamedObjects)>> {
+    let inputs = spec.inputs.iter().map(|text| Input::split(text));
+    inputs.filter(|input| is_bucket_url(input.source)).map(|Input { name, source }| {
+        NamedObjects::find(&source.to_string_lossy()).map(|named| (name, named))
+    })
 }
 
-/// Returns an object's path in the working directory. A prefix becomes a directory with its last part.
-fn path_of(named: &NamedObjects, object: &ListedObject) -> String {
-    let relative = named.relative(object);
-    if named.is_prefix() {
-        format!("{}/{relative}", named.location.name())
-    } else {
-        relative.to_owned()
-    }
+/// Returns an object's path in the working directory. A prefix becomes a directory. The default
+/// `name` is the last part of the URL.
+fn path_of(name: Option<&str>, named: &NamedObjects, object: &ListedObject) -> String {
+    let name = name.unwrap_or(named.location.name());
+    if named.is_prefix() { format!("{name}/{}", named.relative(object)) } else { name.to_owned() }
 }
 
 /// Downloads the bucket inputs of a job in the virtual machine, which are uploaded like local files,
@@ -40,7 +38,7 @@ fn path_of(named: &NamedObjects, object: &ListedObject) -> String {
 pub(super) fn downloaded(spec: &ArraySpec, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
     let mut files = Vec::new();
     for named in find(spec) {
-        let named = named?;
+        let (name, named) = named?;
         if named.objects.iter().map(|object| object.bytes).sum::<u64>()
             > matrixai_vm::MEMORY_BYTES_MAX
         {
@@ -51,7 +49,7 @@ pub(super) fn downloaded(spec: &ArraySpec, observer: &dyn Observer) -> Result<Ve
         }
         let root = named.download(observer)?;
         files.extend(named.objects.iter().map(|object| UploadEntry {
-            path: path_of(&named, object),
+            path: path_of(name, &named, object),
             source: Source::Explicit(root.join(named.relative(object))),
             bytes: object.bytes,
             executable: false,
@@ -71,7 +69,7 @@ pub(super) fn transfers(
     let output = upload_to.map(|url| output(spec, url, (tasks, outputs), observer)).transpose()?;
     let mut inputs = Vec::new();
     for named in find(spec).take(if spec.wasm.is_some() { 0 } else { usize::MAX }) {
-        let named = named?;
+        let (name, named) = named?;
         named.check_keys()?;
         let hashes = if spec.asks_for_reruns() {
             part_hashes(&named, observer)?
@@ -80,7 +78,7 @@ pub(super) fn transfers(
         };
         inputs.extend(named.objects.iter().zip(hashes).map(|(object, parts)| v1::BucketInput {
             object: Some(named.bucket.object(&object.key)),
-            path: path_of(&named, object),
+            path: path_of(name, &named, object),
             bytes: object.bytes,
             etag: object.etag.clone(),
             parts,

@@ -58,6 +58,14 @@ pub(super) fn of<'a>(spec: &'a ArraySpec, base: &Path) -> Result<Vec<Input<'a>>>
         if input.name.is_some() && is_reference(input.source) {
             return Err(invalid("this listing cannot be placed under another name"));
         }
+        // `cp` would put the file into such a directory, whereas it would get that name here.
+        let names_directory = input.name.is_some()
+            && text.to_string_lossy().split_once('=').is_some_and(|(name, _)| name.ends_with('/'));
+        if names_directory && base.join(input.source).is_file() {
+            return Err(invalid(
+                "the name before = must include the file's name, as in data/a.txt",
+            ));
+        }
         inputs.push(input);
     }
     Ok(inputs)
@@ -130,6 +138,7 @@ mod tests {
         for (inputs, reason) in [
             (&["one/reads.fa", "two/reads.fa"][..], "NAME=PATH"),
             (&["../up=one/reads.fa"][..], "inside the working directory"),
+            (&["data/=one/reads.fa"][..], "must include the file's name"),
             (&["name=missing"][..], "name=missing"),
         ] {
             let message = placed(inputs).unwrap_err().message_with_hint();
