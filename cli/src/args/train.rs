@@ -160,6 +160,7 @@ pub(crate) struct TrainOptions {
     /// Reward of a completion: exact or number (compared with the column `answer`), regex:PATTERN, json,
     /// schema:FILE, length, length:TOKENS or a WASI program FILE.wasm; with --here also FILE.py or
     /// command:COMMAND. Repeat it for a weighted mean, as in --reward number --reward 0.2:length.
+    /// The reward last-number is the rule that number had in earlier releases.
     #[arg(long, value_name = "[WEIGHT:]REWARD", allow_hyphen_values = true, help_heading = OBJECTIVE)]
     pub(crate) reward: Vec<String>,
     /// Number of completions that GRPO samples for each prompt [default: 8].

@@ -75,7 +75,8 @@ fn of_value(name: &str, key: &str, value: &Json) -> Result<Vec<String>> {
         }
         Json::Object(_) if is_message(value) => last_answer(name, &Json::List(vec![value.clone()])),
         Json::Object(_) => {
-            let fields = Fields::of(value).filter(has_answer).ok_or_else(|| not_understood(name))?;
+            let fields =
+                Fields::of(value).filter(has_answer).ok_or_else(|| not_understood(name))?;
             let main = [ANSWER_KEYS, COMPLETION_KEYS, VALUE_KEYS]
                 .iter()
                 .find_map(|keys| fields.first_non_blank(keys));

@@ -107,7 +107,7 @@ impl DataFile {
                 let read = match is_pair {
                     true => pairs::read(example, layout, position, report)
                         .map(|pair| pair.map(|[chosen, other]| (chosen, Some(other)))),
-                    false => formats::passage(example, layout, position, report)
+                    false => formats::passage(example, layout.fields(example), position, report)
                         .map(|passage| passage.map(|passage| (passage, None))),
                 };
                 match read.map_err(|error| error.at(position))? {

@@ -9,8 +9,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError},
     fields::{Field, Fields},
     json::Json,
-    layout::DataLayout,
-    messages::{self, decoded, is_message},
+    messages::{self, CHAT_KEYS, decoded, is_message},
     records::{ASSISTANT, Chat, ChatMessage, Passage, SYSTEM, USER},
     report::DataReport,
 };
@@ -18,9 +17,7 @@ use crate::{
 /// The maximum number of messages in a chat. Locating its answers takes time quadratic in this
 /// number.
 const MESSAGES_MAX: usize = 512;
-/// The field names that hold a chat. All names in this file are normalised as by
-/// [`crate::fields::normalise_key`].
-pub(crate) const CHAT_KEYS: &[&str] = &["messages", "conversations"];
+// All field names in this file are normalised as by `fields::normalise_key`.
 /// These names mean a chat only if they hold a list. Other datasets use them for plain text.
 const OTHER_CHAT_KEYS: &[&str] =
     &["conversation", "chat", "dialog", "dialogue", "turns", "contents"];
@@ -123,15 +120,15 @@ pub(crate) fn message_list<'f, 'a>(fields: &'f Fields<'a>) -> Option<&'f Field<'
     fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list))
 }
 
-/// Reads one example. If it has nothing to train on, the reason is added to `report` and the result
+/// Reads one example, which has `fields` if it is an object. If it has nothing to train on, the reason is added to `report` and the result
 /// is `None`.
 pub(crate) fn passage(
     example: &Json,
-    layout: &DataLayout,
+    fields: Option<Fields<'_>>,
     position: ExamplePosition,
     report: &mut DataReport,
 ) -> Result<Option<Passage>> {
-    let outcome = match (layout.fields(example), example) {
+    let outcome = match (fields, example) {
         (Some(fields), _) => of_fields(&fields, position, report)?,
         (None, Json::List(items)) if items.first().is_some_and(is_message) => {
             let messages = messages::list("messages", example, report)?;

@@ -50,6 +50,7 @@ mod version;
 mod vocabulary;
 
 pub use error::{ExamplePosition, TextError};
+pub use rows::SEMICOLONS;
 pub use template::{ChatTemplate, PLAIN_TEMPLATE, on_large_stack};
 pub use template_settings::TemplateSettings;
 pub use version::FrontendVersion;

@@ -4,7 +4,6 @@
 use crate::{
     error::{Result, TextError, quoted},
     fields::{Field, Fields, normalise_key},
-    formats::CHAT_KEYS,
     json::{Json, Style},
     python,
     records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
@@ -13,6 +12,8 @@ use crate::{
 use matrixai_tables::BINARY_KEY;
 use std::borrow::Cow;
 
+/// The normalised field names that hold a chat.
+pub(crate) const CHAT_KEYS: &[&str] = &["messages", "conversations"];
 /// The field names that hold a message's role. All names in this file are normalised as by
 /// [`normalise_key`].
 const ROLE_KEYS: &[&str] = &["role", "from", "speaker", "author", "sender"];

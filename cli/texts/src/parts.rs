@@ -153,7 +153,8 @@ mod tests {
     fn an_error_names_the_line_of_the_file() {
         let (content, offset) =
             PartFormat::JsonLines.content("{\"text\": \"a\"}\n{\"text\": \n", 1000);
-        let error = read_part(content, offset, |of| DataFile::of_part(of, &DataLayout::default())).unwrap_err();
+        let error = read_part(content, offset, |of| DataFile::of_part(of, &DataLayout::default()))
+            .unwrap_err();
         assert!(error.to_string().starts_with("line 1002: "), "{error}");
     }
 }

@@ -8,8 +8,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError},
     fields::Fields,
     formats::{
-        self, CHAT_KEYS, COMPLETION_KEYS, ID_KEYS, OTHER_PROMPT_KEYS, PROMPT_KEYS, SYSTEM_KEYS,
-        TEXT_KEYS,
+        self, COMPLETION_KEYS, ID_KEYS, OTHER_PROMPT_KEYS, PROMPT_KEYS, SYSTEM_KEYS, TEXT_KEYS,
     },
     header::{is_id_name, is_same_name},
     json::{Json, Style},
@@ -218,9 +217,9 @@ fn select_fields(
         let exact = fields.iter().position(|field| field.name == column);
         let chosen = exact.or_else(|| fields.iter().position(|of| is_same_name(of.name, column)));
         fields.hide(|index, _| Some(index) != chosen);
-        if let Some(index) =
-            chosen.filter(|_| !fields.has(CHAT_KEYS) && formats::message_list(fields).is_none())
-        {
+        if let Some(index) = chosen.filter(|_| {
+            !fields.has(crate::messages::CHAT_KEYS) && formats::message_list(fields).is_none()
+        }) {
             fields.rename(index, "prompt");
         }
         return;

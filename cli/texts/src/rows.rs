@@ -18,7 +18,7 @@ pub(crate) type ExampleSink<'a> =
 /// The separator of a single column, whose commas belong to its text. No text contains this byte.
 const NO_SEPARATOR: u8 = 0;
 /// The name of the format that spreadsheets write where the comma is the decimal sign.
-pub(crate) const SEMICOLONS: &str = "CSV with semicolons";
+pub const SEMICOLONS: &str = "CSV with semicolons";
 /// The separators in ascending order of preference, with the names of their formats.
 const SEPARATORS: [(u8, &str); 5] = [
     (b'|', "CSV with vertical bars"),

@@ -61,7 +61,7 @@ impl TaskFile {
         let has_prompts = file.report.left_out.iter().any(|(reason, _)| *reason == UNSUITABLE);
         let (needed, field) = match has_prompts {
             true => (
-                "the rewards `exact` and `number` need a column `answer`, which for `number` has a number",
+                "the rewards `exact` and `number` need a column `answer`, which for `number` holds one number",
                 "answer",
             ),
             false => (

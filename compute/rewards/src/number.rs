@@ -13,15 +13,14 @@ mod value;
 
 use expression::Parsed;
 use marks::Mark;
-use notation::{is_digit, is_letter, normalise, skip_spaces, split_group, split_while};
+use notation::{
+    ANSWER_BYTES_MAX, LIST_SEPARATORS, is_digit, is_letter, normalise, skip_spaces, split_group,
+    split_while,
+};
 use value::Number;
 
 /// The size of the end of a text that is read.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The maximum size of a marked answer and of a number's digits. It keeps the time linear in the text.
-const ANSWER_BYTES_MAX: usize = 512;
-/// The texts between the items of a list or the ends of a range.
-const LIST_SEPARATORS: [&str; 7] = [", and", ", or", ",", ";", "and", "or", "to"];
 /// The units that may touch their number or have a single letter. Other such letters are variables.
 const UNIT_SYMBOLS: &str = "m g s h l L A C F J K N V W mm cm km mg kg ml mL ms min hr hrs sec in ft \
                             yd mi lb lbs oz mph kph kW kWh Hz kB KB MB GB TB st nd rd th";

@@ -86,10 +86,13 @@ fn examples_report_their_position_in_any_encoding() {
             ExamplePosition::Line(3),
         ),
         (
-            DataFile::of(&DataContent::Rows(matrixai_tables::JsonRows {
-                lines: "\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n".to_owned(),
-                ..Default::default()
-            }), &DataLayout::default()),
+            DataFile::of(
+                &DataContent::Rows(matrixai_tables::JsonRows {
+                    lines: "\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n".to_owned(),
+                    ..Default::default()
+                }),
+                &DataLayout::default(),
+            ),
             ExamplePosition::Row(2),
         ),
     ] {

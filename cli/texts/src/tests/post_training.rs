@@ -2,8 +2,8 @@
 
 use super::tokenizer;
 use crate::{
-    content::DataContent, datafile::DataFile, examples::Tokenized, layout::DataLayout, records::Passage,
-    scratch::EOS_ID, tasks::TaskFile,
+    content::DataContent, datafile::DataFile, examples::Tokenized, layout::DataLayout,
+    records::Passage, scratch::EOS_ID, tasks::TaskFile,
 };
 use matrixai_rewards::{ONE_E6, RewardRule, Rewards, WeightedReward};
 use serde_json::{Value, json};
@@ -108,9 +108,7 @@ fn unusable_pairs_are_reported_with_their_lines() {
     assert!(has_pairs(&format!("{{\"prompt\":\"Q\",\"chosen\":\"a\"}}\n{text}")));
     let plain = r#"{"prompt":"Q","completion":"a"}"#;
     assert!(!has_pairs(plain));
-    assert!(
-        pairs(plain).unwrap_err().to_string().contains("`chosen` and `rejected`")
-    );
+    assert!(pairs(plain).unwrap_err().to_string().contains("`chosen` and `rejected`"));
 }
 
 #[test]

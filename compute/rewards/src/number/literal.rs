@@ -1,8 +1,7 @@
 //! Reads a number in decimal notation, with its separators, repeating digits, exponent or base.
 
 use super::{
-    ANSWER_BYTES_MAX,
-    notation::{is_digit, split_group, split_while},
+    notation::{ANSWER_BYTES_MAX, is_digit, split_group, split_while},
     value::Number,
 };
 

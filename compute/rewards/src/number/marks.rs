@@ -1,8 +1,7 @@
 //! Finds the part of a text that is marked as its answer.
 
-use super::{
-    ANSWER_BYTES_MAX,
-    notation::{is_digit, is_letter, normalise, split_group, split_while},
+use super::notation::{
+    ANSWER_BYTES_MAX, LIST_SEPARATORS, is_digit, is_letter, normalise, split_group, split_while,
 };
 
 /// The opening and closing tags of an answer, in lower case.
@@ -71,7 +70,7 @@ fn boxed(text: &str) -> Option<String> {
     let is_list = boxes.next().is_some_and(|(_, earlier, rest)| {
         let between = rest.len().checked_sub(text.len() - start).and_then(|end| rest.get(..end));
         let between = normalise(between.unwrap_or_default());
-        earlier != content && super::LIST_SEPARATORS.contains(&between.trim_ascii())
+        earlier != content && LIST_SEPARATORS.contains(&between.trim_ascii())
     });
     Some(if is_list { String::new() } else { normalise(content) })
 }

@@ -3,6 +3,10 @@
 //! That notation has `\frac`, `√`, `π`, `^`, `*`, `°` and `%`. Formatting, currency signs and the
 //! delimiters of formulas become spaces.
 
+/// The maximum size of a marked answer and of a number's digits. It keeps the time linear in the text.
+pub(super) const ANSWER_BYTES_MAX: usize = 512;
+/// The texts between the items of a list or the ends of a range.
+pub(super) const LIST_SEPARATORS: [&str; 7] = [", and", ", or", ",", ";", "and", "or", "to"];
 const SUPERSCRIPTS: &str = "⁰¹²³⁴⁵⁶⁷⁸⁹⁻";
 /// The texts that are replaced wherever they occur. The first match applies.
 const REPLACEMENTS: &[(&str, &str)] = &[
@@ -170,7 +174,7 @@ pub(super) fn skip_spaces(text: &str) -> &str {
 /// Splits a text that follows an opening brace into the group's content and the text after the group.
 pub(super) fn split_group(text: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
-    let end = text.bytes().take(super::ANSWER_BYTES_MAX).position(|byte| {
+    let end = text.bytes().take(ANSWER_BYTES_MAX).position(|byte| {
         depth += i32::from(byte == b'{') - i32::from(byte == b'}');
         depth == 0
     })?;

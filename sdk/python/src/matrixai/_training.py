@@ -60,6 +60,10 @@ class TrainingOptions(TypedDict, total=False):
     precision: Literal["f32", "int8"]
     recompute: bool
 
+    columns: Mapping[str, str]
+    """The columns that hold the fields of an example, such as {"prompt": "task", "chosen": "correct"}."""
+    raw: bool
+    """Trains answers as plain continuations of their prompts, without the chat template."""
     sequence: int
     shard_size: int | str
     validation_fraction: float
@@ -130,7 +134,11 @@ def run(
     rewards, targets = plain.pop("reward", None) or [], plain.get("targets")
     if targets is not None and not isinstance(targets, str):
         plain["targets"] = ",".join(targets)
+    columns = plain.pop("columns", None) or {}
+    if not isinstance(columns, Mapping):
+        raise UsageError('columns must be a dictionary, such as {"prompt": "task"}')
     args = _infer_options.arguments(plain, TrainingOptions)
+    args += [f"--column={part}={name}" for part, name in columns.items()]
     for reward in rewards if isinstance(rewards, list | tuple) else [rewards]:
         if not isinstance(reward, str | os.PathLike):
             raise UsageError(f"a reward must be a name or a path, not {type(reward).__name__}: put code into a script")

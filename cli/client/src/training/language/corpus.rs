@@ -231,8 +231,9 @@ fn read_examples(
             let mut file = DataFile::of(content, layout)
                 .map_err(|error| Error::usage(format!("{title}: {error}{hint}")))?;
             if DataFile::has_pairs(content, layout) {
-                file.report
-                    .note("The rejected answers are not trained on, because the objective is not DPO.");
+                file.report.note(
+                    "The rejected answers are not trained on, because the objective is not DPO.",
+                );
             }
             (CorpusContent::Records(file.records), file.report)
         }

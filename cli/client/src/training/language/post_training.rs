@@ -11,6 +11,7 @@ use crate::{
     training::{InputReader, data_source::SourceFile, data_stream::DataStream},
 };
 use matrixai_protocol::{Hash, sha256, spec::DATASET_BYTES_MAX};
+use matrixai_rewards::RewardRule;
 use matrixai_texts::{
     TextError,
     datafile::DataFile,
@@ -133,6 +134,17 @@ impl PostTrainingData {
                     let read = read.map_err(|error| {
                         Error::usage(error.to_string()).context(file.name.display())
                     })?;
+                    // Each part would decide for itself whether `1.250` has a decimal point.
+                    let is_divided = file.stored_bytes() > part.stored_bytes;
+                    let mut rules = rewards.iter().flat_map(|all| all.list()).map(|of| &of.rule);
+                    if is_divided
+                        && read.1.format == matrixai_texts::SEMICOLONS
+                        && rules.any(|of| matches!(of, RewardRule::Number | RewardRule::LastNumber))
+                    {
+                        let text = "the decimal sign of a table with semicolons cannot be \
+                                    determined in a stream: save the data as JSON Lines or Parquet";
+                        return Err(Error::usage(text).context(file.name.display()));
+                    }
                     progress.transferred(part.stored_bytes);
                     Ok((read, hash, (offset, (files.len() > 1).then_some(part.file + 1))))
                 },
@@ -159,7 +171,8 @@ impl PostTrainingData {
             ));
         }
         if options.shard_size.is_some() {
-            notes.push("DPO and GRPO use no shards, so every machine fetches all tokens".to_owned());
+            notes
+                .push("DPO and GRPO use no shards, so every machine fetches all tokens".to_owned());
         }
         Ok(Self { examples, tasks, source, has_chats, notes })
     }

@@ -53,6 +53,8 @@ pub struct LanguageJob {
     pub(super) uses_default_steps: bool,
     /// Whether the user left the choice of recomputation open.
     pub(super) may_recompute: bool,
+    /// The fuel that the plan expects the reward programs to use for one prompt, which the trial sets.
+    pub(super) expected_fuel: u64,
     pub(super) tokens: TokenDataset,
     pub(super) shards: Option<ShardStore>,
     /// The local paths of the spec's `buyers_files`, in the same order.
@@ -219,6 +221,7 @@ impl LanguageJob {
             step_spec,
             uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
             may_recompute: options.recompute.is_none(),
+            expected_fuel: 0,
             tokens,
             shards,
             initial_weights,

@@ -41,7 +41,8 @@ impl TokenizedCorpus {
         options: &LanguageOptions,
         (objective, sequence): (Objective, u32),
     ) -> Result<Self> {
-        let (mut report, mut stream) = (std::mem::take(&mut corpus.report), None::<TokenizedStream>);
+        let (mut report, mut stream) =
+            (std::mem::take(&mut corpus.report), None::<TokenizedStream>);
         let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
