@@ -140,6 +140,7 @@ struct ClusterDir {
     persistent: bool,
     /// The number of dishonest coordinators that the cluster tolerates.
     tolerates: u32,
+    _lock: std::fs::File,
 }
 
 impl ClusterDir {
@@ -154,8 +155,15 @@ impl ClusterDir {
         let path = path.canonicalize().map_err(|error| {
             Error::local(&format!("resolve the directory {}", path.display()), error)
         })?;
+        let lock = std::fs::File::open(&path)
+            .map_err(|error| Error::local(&format!("open {}", path.display()), error))?;
+        // Some network file systems have no locks, so only a lock that is held counts.
+        if matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
+            let action = format!("start a cluster in {}", path.display());
+            return Err(Error::local(&action, "another `matrixai up` is running there"));
+        }
         let tolerates = bootstrap::tolerance(&path, args.tolerate)?;
-        Ok(Self { path, persistent: args.data.is_some(), tolerates })
+        Ok(Self { path, persistent: args.data.is_some(), tolerates, _lock: lock })
     }
 
     /// Cleans up. Without `--data`, only the model, the receipt and the export are kept, unless the

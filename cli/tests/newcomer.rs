@@ -92,6 +92,8 @@ fn up_restarts_on_its_own_directory_and_its_logs_report_no_corruption() {
     let (up, resumed) = restart_up(&user, "cluster");
     assert!(resumed["resumed"] == true && resumed["cluster"][0].is_string(), "{resumed}");
     assert_eq!(user.json("job list", "").as_array().unwrap().len(), 2, "no third job");
+    let second = user.run("up --data cluster --exit", "");
+    assert!(second.stderr.contains("another `matrixai up` is running"), "{second:?}");
     up.interrupt();
     for number in 1..=3 {
         let log = user.directory.join(format!("cluster/coordinator-{number}/log.txt"));
