@@ -13,6 +13,7 @@ from .results import DIRECTORY, Cpu
 GENERATIONS = [
     ("AuthenticAMD", 25, [*range(0x10), *range(0x20, 0x60)], "Zen 3"),
     ("AuthenticAMD", 25, [*range(0x10, 0x20), *range(0x60, 0xB0)], "Zen 4"),
+    ("AuthenticAMD", 26, [*range(0x80)], "Zen 5"),
     ("GenuineIntel", 6, [85], "Skylake"),
 ]
 TESTS = re.compile(r"(^|/)tests(/|\.rs$)")
