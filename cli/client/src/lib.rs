@@ -53,6 +53,7 @@ pub mod model;
 pub mod money;
 mod observer;
 pub mod proof;
+mod quantity;
 pub mod query;
 pub mod receipt;
 pub mod sizes;
@@ -61,6 +62,7 @@ pub mod storage;
 pub mod text;
 pub mod training;
 pub mod transfer;
+pub mod urls;
 pub mod volumes;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};

@@ -127,6 +127,13 @@ pub enum Notice {
     },
     /// Some paths of a directory will not be uploaded.
     PathsNotSent(OmittedGroup),
+    /// Several input directories have the same name, so the tasks see them as one.
+    InputsMerged {
+        /// The directory's path in the tasks' working directory.
+        directory: String,
+        /// The paths or URLs of the inputs.
+        sources: Vec<String>,
+    },
     /// A request to a container image registry failed, and will be repeated.
     RegistryRetry {
         /// The time until the request to the registry is repeated.
@@ -149,6 +156,11 @@ pub enum Notice {
     StdinNotStored,
     /// A job's presigned URLs could not be renewed, and that is tried again.
     UrlsNotRenewed(Error),
+    /// The server of a job's bucket has no POST uploads, so some outputs cannot go there directly.
+    NoFormUploads {
+        /// The `s3://` URL of the outputs' prefix.
+        url: String,
+    },
     /// A coordinator has listed a machine for a trusted owner without that owner's signature, so it gets no key.
     MachineUnsigned {
         /// The machine's short id.
@@ -183,6 +195,13 @@ impl fmt::Display for Notice {
                 write!(f, "Using the cached copy of {model} without contacting the Hub.")
             }
             Self::SettingsNotApplied { description } => f.write_str(description),
+            Self::NoFormUploads { url } => write!(
+                f,
+                "The server of {url} does not accept POST uploads, so machines can upload only the \
+                 files that --keep names literally. The files in a directory or matching a pattern \
+                 pass through the coordinators and count towards your storage quota. To avoid \
+                 that, keep one archive for each task."
+            ),
             Self::UrlsNotRenewed(error) => {
                 write!(f, "the job's bucket URLs were not renewed: {error}")
             }
@@ -214,6 +233,12 @@ impl fmt::Display for Notice {
                 crate::format::bytes(*bytes)
             ),
             Self::PathsNotSent(group) => write!(f, "not sent: {group}"),
+            Self::InputsMerged { directory, sources } => write!(
+                f,
+                "The inputs {} are merged into one directory, {directory}. To keep them apart, give \
+                 one another name, as in --input NAME=PATH.",
+                sources.join(", ")
+            ),
             Self::RegistryRetry { delay, last_error } => write!(
                 f,
                 "Retrying the registry in {:.1} \

@@ -8,9 +8,9 @@ use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
-    market::{OfferSearch, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
+    market::{OfferSearch, OfferedMachine, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
     money::units,
-    training::{InputReader, language::Pretrained},
+    training::{InputReader, language::Pretrained, split_speed},
     transfer::{self, Readers},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -304,14 +304,33 @@ impl Buyer {
         self.offered(&[query], ram_bytes).await
     }
 
-    /// Returns the offered machines that match all queries, best value first. Those with less than
-    /// about `ram_bytes` may be left out.
+    /// Returns the machines that can be rented and match all queries, best value first. Those with
+    /// less than about `ram_bytes` may be left out.
     pub(crate) async fn offered(&self, queries: &[&str], ram_bytes: u64) -> Result<Vec<Candidate>> {
+        let found = self.search(queries, ram_bytes).await?.into_iter().filter(is_measured);
+        Ok(found.map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
+    }
+
+    /// Returns whether a machine that is on offer or already held has this much memory.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn has_machine_with(&self, terms: &MarketTerms, ram_bytes: u64) -> Result<bool> {
+        let held = self.held_machines(terms.query.as_deref().unwrap_or_default()).await?;
+        let offered = self.candidates(terms, ram_bytes).await?;
+        Ok(held.iter().chain(&offered).any(|of| of.ram_bytes >= ram_bytes))
+    }
+
+    /// Counts the offered machines that match a query, but cannot be rented until they are measured.
+    pub(crate) async fn count_unmeasured(&self, query: &str) -> Result<usize> {
+        Ok(self.search(&[query], 0).await?.iter().filter(|of| !is_measured(of)).count())
+    }
+
+    async fn search(&self, queries: &[&str], ram_bytes: u64) -> Result<Vec<OfferedMachine>> {
         let able = format!("inference == \"yes\" && ram >= {}GiB", ram_bytes >> 30);
         let conditions = queries.iter().copied().chain([able.as_str()]);
         let search = OfferSearch::new(&self.account, Ranking::Value, conditions);
-        let found = self.client.search_offers(&search).await?.machines;
-        Ok(found.into_iter().map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
+        Ok(self.client.search_offers(&search).await?.machines)
     }
 
     /// Returns the machines that the account owns, borrows or rents and that match a query, fastest
@@ -371,16 +390,7 @@ impl Buyer {
 
     /// Returns the agreements of the account's jobs, including closed ones, by job.
     pub(crate) async fn rentals(&self) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
-        let agreements = self.client.list_orders(self.account.clone(), true).await?.agreements;
-        let (mut by_job, mut job_of_order) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
-        // A replacement's order has its own id, which the agreement that it replaces names.
-        for agreement in agreements.into_iter().rev() {
-            let job: Vec<u8> =
-                job_of_order.get(&agreement.order).unwrap_or(&agreement.order).clone();
-            job_of_order.insert(agreement.again.clone(), job.clone());
-            by_job.entry(job).or_default().push(agreement);
-        }
-        Ok(by_job)
+        matrixai_client::market::rentals_by_job(&self.client, &self.account).await
     }
 
     /// Returns what these jobs' royalties have cost or still reserve, in minor units including fees,
@@ -406,6 +416,11 @@ impl Buyer {
         let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
         Ok(jobs.iter().filter_map(|job| rentals.get(job)).map(|of| rent_of(of, fee_bp)).sum())
     }
+}
+
+/// Whether a machine's speed is known. A search also lists the others, but no order can rent them.
+fn is_measured(offered: &OfferedMachine) -> bool {
+    split_speed(&offered.machine).is_some_and(|speed| !speed.provisional)
 }
 
 /// Returns what agreements have cost or still reserve, in minor units, including fees.

@@ -118,7 +118,7 @@ describe! {
         "job": S::Job(
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
-            | Job::Events { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
+            | Job::Events { .. } | Job::Logs(_) | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
             | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
         ) => CONNECTS,
         "volume": S::Volume(
@@ -142,6 +142,8 @@ describe! {
         "gateway add": S::Gateway(args) if matches!(args.verb, Some(Gateway::Add(_))) => SPENDS,
         "gateway list": S::Gateway(args) if matches!(args.verb, Some(Gateway::List)) => OFFLINE,
         "gateway set": S::Gateway(args) if matches!(args.verb, Some(Gateway::Set(_))) => OFFLINE,
+        "gateway update": S::Gateway(args)
+            if matches!(args.verb, Some(Gateway::Update { .. })) => CONNECTS,
         "gateway remove": S::Gateway(args)
             if matches!(args.verb, Some(Gateway::Remove { .. })) => OFFLINE,
         "gateway usage": S::Gateway(args)

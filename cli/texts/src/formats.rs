@@ -9,7 +9,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError},
     fields::{Field, Fields},
     json::Json,
-    messages::{self, decoded, is_message},
+    messages::{self, CHAT_KEYS, decoded, is_message},
     records::{ASSISTANT, Chat, ChatMessage, Passage, SYSTEM, USER},
     report::DataReport,
 };
@@ -17,9 +17,7 @@ use crate::{
 /// The maximum number of messages in a chat. Locating its answers takes time quadratic in this
 /// number.
 const MESSAGES_MAX: usize = 512;
-/// The field names that hold a chat. All names in this file are normalised as by
-/// [`crate::fields::normalise_key`].
-pub(crate) const CHAT_KEYS: &[&str] = &["messages", "conversations"];
+// All field names in this file are normalised as by `fields::normalise_key`.
 /// These names mean a chat only if they hold a list. Other datasets use them for plain text.
 const OTHER_CHAT_KEYS: &[&str] =
     &["conversation", "chat", "dialog", "dialogue", "turns", "contents"];
@@ -28,7 +26,7 @@ pub(crate) const SYSTEM_KEYS: &[&str] =
 const HISTORY_KEYS: &[&str] = &["history", "chathistory"];
 /// The fields that form the question, which are joined in this order.
 pub(crate) const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
-const CONTEXT_KEYS: &[&str] = &["input", "context"];
+pub(crate) const CONTEXT_KEYS: &[&str] = &["input", "context"];
 /// These fields supply the question only if no other field does, because `user` may also be a user
 /// id.
 pub(crate) const OTHER_PROMPT_KEYS: &[&str] = &[
@@ -57,8 +55,18 @@ pub(crate) const COMPLETION_KEYS: &[&str] = &[
     "bot",
 ];
 /// The fields that hold the better and the worse answer of a preference pair.
-pub(crate) const CHOSEN_KEYS: &[&str] =
-    &["chosen", "chosenresponse", "responsechosen", "textchosen", "preferred", "preferredoutput"];
+pub(crate) const CHOSEN_KEYS: &[&str] = &[
+    "chosen",
+    "chosenresponse",
+    "responsechosen",
+    "textchosen",
+    "preferred",
+    "preferredoutput",
+    "chosenmessages",
+    "chosenanswer",
+    "chosencompletion",
+    "chosenoutput",
+];
 pub(crate) const REJECTED_KEYS: &[&str] = &[
     "rejected",
     "rejectedresponse",
@@ -66,6 +74,10 @@ pub(crate) const REJECTED_KEYS: &[&str] = &[
     "textrejected",
     "dispreferred",
     "nonpreferredoutput",
+    "rejectedmessages",
+    "rejectedanswer",
+    "rejectedcompletion",
+    "rejectedoutput",
 ];
 pub(crate) const TEXT_KEYS: &[&str] = &["text"];
 /// The fields that identify a row, in order of preference.
@@ -108,14 +120,15 @@ pub(crate) fn message_list<'f, 'a>(fields: &'f Fields<'a>) -> Option<&'f Field<'
     fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list))
 }
 
-/// Reads one example. If it has nothing to train on, the reason is added to `report` and the result
+/// Reads one example, which has `fields` if it is an object. If it has nothing to train on, the reason is added to `report` and the result
 /// is `None`.
 pub(crate) fn passage(
     example: &Json,
+    fields: Option<Fields<'_>>,
     position: ExamplePosition,
     report: &mut DataReport,
 ) -> Result<Option<Passage>> {
-    let outcome = match (Fields::of(example), example) {
+    let outcome = match (fields, example) {
         (Some(fields), _) => of_fields(&fields, position, report)?,
         (None, Json::List(items)) if items.first().is_some_and(is_message) => {
             let messages = messages::list("messages", example, report)?;
@@ -155,7 +168,8 @@ fn of_fields(
         _ if fields.is_blank() => Err(EMPTY),
         _ if listed.is_none() && !known.iter().any(|keys| fields.has(keys)) => {
             return Err(TextError::new(format!(
-                "an example needs {SUPPORTED_FIELDS}, and this one has: {}",
+                "an example needs {SUPPORTED_FIELDS}, and this one has: {}. Other columns can be \
+                 named with --column prompt=NAME --column answer=NAME",
                 fields.names()
             )));
         }
@@ -276,15 +290,15 @@ fn question<'f, 'a>(
 }
 
 /// Reads a prompt or a completion, which is a text for `role`, a single message or a list of
-/// messages.
+/// messages. A prompt may also be an object with such a list.
 pub(crate) fn turns(
     role: &'static str,
     field: &Field<'_>,
     report: &mut DataReport,
 ) -> Result<Vec<ChatMessage>> {
-    match field.value {
-        Json::List(items) if items.first().is_some_and(is_message) => {
-            messages::list(field.name, field.value, report)
+    match messages::in_object(field.value).filter(|_| role == USER).unwrap_or(field.value) {
+        list @ Json::List(items) if items.first().is_some_and(is_message) => {
+            messages::list(field.name, list, report)
         }
         one if is_message(one) => {
             messages::list(field.name, &Json::List(vec![one.clone()]), report)

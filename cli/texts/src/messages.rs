@@ -5,12 +5,15 @@ use crate::{
     error::{Result, TextError, quoted},
     fields::{Field, Fields, normalise_key},
     json::{Json, Style},
+    python,
     records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
     report::DataReport,
 };
 use matrixai_tables::BINARY_KEY;
 use std::borrow::Cow;
 
+/// The normalised field names that hold a chat.
+pub(crate) const CHAT_KEYS: &[&str] = &["messages", "conversations"];
 /// The field names that hold a message's role. All names in this file are normalised as by
 /// [`normalise_key`].
 const ROLE_KEYS: &[&str] = &["role", "from", "speaker", "author", "sender"];
@@ -67,11 +70,19 @@ pub(crate) fn is_message(value: &Json) -> bool {
     })
 }
 
-/// Parses a string that holds a JSON list or object, since tables can store nested values only as
-/// text. Other values are returned unchanged.
+/// Returns the list of messages in an object such as `{"messages": [...]}`.
+pub(crate) fn in_object(value: &Json) -> Option<&Json> {
+    let fields = Fields::of(value)?;
+    let list = fields.first_non_blank(CHAT_KEYS)?.value;
+    matches!(list, Json::List(items) if items.first().is_some_and(is_message)).then_some(list)
+}
+
+/// Parses a string that holds a list or an object in JSON or in Python's notation, since tables can
+/// store nested values only as text. Other values are returned unchanged.
 pub(crate) fn decoded(value: &Json) -> Cow<'_, Json> {
     let text = value.as_str().filter(|text| text.trim_start().starts_with(['[', '{']));
-    text.and_then(|text| Json::parse(text).ok()).map_or(Cow::Borrowed(value), Cow::Owned)
+    text.and_then(|text| Json::parse(text).ok().or_else(|| python::parse(text)))
+        .map_or(Cow::Borrowed(value), Cow::Owned)
 }
 
 /// Reads the field `name`, which is a list of messages or of turns with a question and an answer.

@@ -8,8 +8,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError},
     fields::Fields,
     formats::{
-        self, CHAT_KEYS, COMPLETION_KEYS, ID_KEYS, OTHER_PROMPT_KEYS, PROMPT_KEYS, SYSTEM_KEYS,
-        TEXT_KEYS,
+        self, COMPLETION_KEYS, ID_KEYS, OTHER_PROMPT_KEYS, PROMPT_KEYS, SYSTEM_KEYS, TEXT_KEYS,
     },
     header::{is_id_name, is_same_name},
     json::{Json, Style},
@@ -83,7 +82,7 @@ impl PromptFile {
                     report.format = "JSON with requests in OpenAI's batch format";
                     (None, RowPrompt::Request(text))
                 }
-                None => read_row(example, selection, &mut has_column, report)
+                None => read_row(example, Fields::of(example), selection, &mut has_column, report)
                     .map_err(|error| error.at(position))?,
             };
             if names.is_none() {
@@ -139,15 +138,16 @@ fn request_prompt(line: &str) -> Option<String> {
 }
 
 /// Returns a row's id and prompt. `has_column` is set once a row has had a known place for its
-/// prompt, after which an unknown field is no longer taken for one.
+/// prompt, after which an unknown field is no longer taken for one. `fields` are those of `example`.
 pub(crate) fn read_row(
     example: &Json,
+    fields: Option<Fields<'_>>,
     selection: PromptSelection<'_>,
     has_column: &mut bool,
     report: &mut DataReport,
 ) -> Result<(Option<String>, RowPrompt)> {
     let (mut id, mut chat) = (None, Chat::default());
-    match (Fields::of(example), example) {
+    match (fields, example) {
         (Some(mut fields), _) => {
             let text = |id: &Json| {
                 id.as_str().map_or_else(|| id.to_text(&Style::default()), str::to_owned)
@@ -217,9 +217,9 @@ fn select_fields(
         let exact = fields.iter().position(|field| field.name == column);
         let chosen = exact.or_else(|| fields.iter().position(|of| is_same_name(of.name, column)));
         fields.hide(|index, _| Some(index) != chosen);
-        if let Some(index) =
-            chosen.filter(|_| !fields.has(CHAT_KEYS) && formats::message_list(fields).is_none())
-        {
+        if let Some(index) = chosen.filter(|_| {
+            !fields.has(crate::messages::CHAT_KEYS) && formats::message_list(fields).is_none()
+        }) {
             fields.rename(index, "prompt");
         }
         return;

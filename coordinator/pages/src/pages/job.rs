@@ -130,6 +130,9 @@ fn status_text(job: &v1::Job) -> String {
         let activity = if is_running { "running" } else { "waiting for a machine" };
         return workspace.end_text().unwrap_or_else(|| format!("The workspace is {activity}."));
     }
+    if let Some(text) = matrixai_views::early_end_text(job) {
+        return format!("{text} {}", sentence(&job.reason));
+    }
     match job.state.as_str() {
         _ if !job.reason.is_empty() => return sentence(&job.reason),
         "waiting" => "The job is waiting for machines.",
@@ -167,6 +170,9 @@ fn actions(
     let stop = (open && own).then(|| {
         let workspace = Workspace::of(job);
         let cost = match job.array {
+            Some(_) if workspace.is_some_and(Workspace::writes_volume) => {
+                "The volumes and any kept directory are saved once more. All other files are deleted."
+            }
             Some(_) if workspace.is_some_and(Workspace::keeps_directory) => {
                 "The kept directory is saved once more. All other files are deleted."
             }

@@ -147,6 +147,9 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
 
 /// Returns the state that a job's badge shows.
 pub(super) fn displayed_state(job: &v1::Job) -> &str {
+    if ModelJob::is_released(job) {
+        return "ended";
+    }
     Workspace::of(job).map_or(job.state.as_str(), Workspace::state)
 }
 
@@ -182,12 +185,12 @@ fn progress_text(job: &v1::Job) -> String {
         Some(array) => format!("{} of {}", array.done, units::count(array.tasks, "task")),
         None => match &job.spec {
             Some(spec) if spec.step_sync.is_some() => {
-                let [done, all] =
-                    [job.rounds_done, spec.rounds].map(|round| steps_before(spec, round));
+                let [done, all] = [job.rounds_done, matrixai_views::rounds_wanted(job)]
+                    .map(|round| steps_before(spec, round));
                 format!("{done} of {}", units::count(all, "step"))
             }
-            spec => {
-                let rounds = spec.as_ref().map_or(0, |spec| spec.rounds);
+            _ => {
+                let rounds = matrixai_views::rounds_wanted(job);
                 format!("{} of {}", job.rounds_done, units::count(rounds, "round"))
             }
         },

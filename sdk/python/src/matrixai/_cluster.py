@@ -233,7 +233,7 @@ class Cluster:
 
         Args:
             model: The directory of a model, a GGUF file, or a Hugging Face model name.
-            data: The path of a file for `matrixai train --data`, or its rows as dictionaries.
+            data: The path of a file for `matrixai train --data`, or its rows as dictionaries or a DataFrame.
             out: The directory for the result, which is created if it does not exist.
             timeout: The maximum time to wait, in seconds.
             options: See `TrainingOptions`.
@@ -243,7 +243,7 @@ class Cluster:
             Refused: No machine can train the model, the budget is too low, or the training has failed or diverged.
             Timeout: The training did not finish within `timeout`.
         """
-        return _training.run(self._program, model, data, Path(os.path.abspath(out)), timeout, options)
+        return _training.run(self._program, model, data, Path(_options.local_path(out)), timeout, options)
 
     def infer(
         self,
@@ -264,7 +264,7 @@ class Cluster:
         Args:
             model: The directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face model name. An embedding
                 model gives embeddings.
-            requests: A list of prompts, a list of requests, or the path of a file for `matrixai infer --input`. A
+            requests: A list of prompts, a list of requests, a DataFrame, or a file for `matrixai infer --input`. A
                 request is the body of an OpenAI request, with "messages", "prompt" or "input", or a line of OpenAI's
                 batch format, with "body". Requests have their own settings, so `system`, `max_tokens` and
                 `temperature` apply only to prompts.
@@ -282,7 +282,7 @@ class Cluster:
         args = [f"--model={os.fspath(model)}", *_infer_options.arguments(options, InferenceOptions)]
         if not _infer_options.names_machines(options):
             raise UsageError("a batch needs machines: pass budget, own_machines=True or here=True")
-        batch = Batch(Path(os.path.abspath(out)), self._program)
+        batch = Batch(Path(_options.local_path(out)), self._program)
         with _infer_options.input_file(requests) as path:
             return _batch.run(batch, [*args, f"--input={path}"], bool(options.get("here")), detach, timeout)
 

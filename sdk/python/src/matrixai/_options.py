@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from decimal import Decimal
@@ -11,8 +12,8 @@ from ._errors import UsageError
 
 Money: TypeAlias = Decimal | int | str
 """An amount of MAI. Floats are refused, because they cannot represent amounts such as 0.1 exactly."""
-Duration: TypeAlias = timedelta | int | str
-"""Seconds, a timedelta (rounded up to seconds), or text such as "30min"."""
+Duration: TypeAlias = timedelta | float | str
+"""Seconds, a timedelta, or text such as "30min", "1h30m" or "01:30:00". It is rounded up to seconds."""
 FilePath: TypeAlias = str | os.PathLike[str]
 
 
@@ -29,7 +30,10 @@ class JobOptions(TypedDict, total=False):
     secrets: Sequence[str] | Mapping[str, str]
     """Names of this process's environment variables, or a mapping of names to values. No command line shows them."""
     inputs: Sequence[FilePath]
-    """Files and directories to copy into each task's working directory. Machines download an `s3://` URL directly."""
+    """Files and directories to copy into each task's working directory. Machines download an `s3://` URL directly.
+
+    "NAME=SOURCE" places an input under another name.
+    """
     upload_to: str
     """An `s3://` prefix to which the machines upload the files that `keep` names."""
     url_lifetime: Duration
@@ -51,9 +55,10 @@ class JobOptions(TypedDict, total=False):
     gpus: float
     gpu_memory: str
     """The memory required of each GPU, such as "24GB.." for at least 24 GB."""
-    memory: int | str
-    """MiB, or text such as "2GiB"."""
-    disk_gib: int
+    memory: float | str
+    """MiB, or text such as "1.5GiB"."""
+    disk_gib: float | str
+    """GiB, or text such as "1.5TB"."""
     where: str
     prefer: str
     per_machine: int
@@ -113,7 +118,15 @@ def listed(name: str, values: Iterable[FilePath]) -> list[str]:
 
 def location(data: FilePath) -> str:
     """Returns a URL of a bucket or of the Hub unchanged, and makes a path absolute."""
-    return data if isinstance(data, str) and data.startswith(("s3://", "hf://")) else os.path.abspath(data)
+    return data if isinstance(data, str) and data.startswith(("s3://", "hf://")) else local_path(data)
+
+
+def local_path(path: FilePath) -> str:
+    """Makes a path absolute. Raises UsageError for a URL, which would become a directory such as `s3:`."""
+    # `Path("s3://lab")` has only one slash.
+    if url := re.match(r"([A-Za-z][A-Za-z0-9+.-]+):/", os.fspath(path)):
+        raise UsageError(f"a path on this computer is needed, but this is a URL ({url[1]}://…): name a local path, and transfer its files with another tool")
+    return os.path.abspath(path)
 
 
 def arguments(options: JobOptions) -> list[str]:
