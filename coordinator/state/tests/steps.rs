@@ -238,7 +238,7 @@ fn patience_divergence_and_the_end_of_the_rental_cut_a_job() {
 
     let mut cluster = StepCluster::start_for(step_market(2, 2), 2, step_spec(3_200, false, 0), 10);
     cluster.until_closed();
-    assert!(cluster.has_event("job.cut", "rent ended"));
+    assert!(cluster.has_event("job.cut", "rental ended"));
     cluster.assert_settled(cluster.row().spec.steps());
 }
 
