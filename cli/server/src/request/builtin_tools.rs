@@ -1,6 +1,6 @@
 //! The tools that a request names only by their type, because the API's provider defines them.
 //!
-//! Those that the client runs are offered to the model as functions. The others are left out,
+//! Tools that the client runs are offered to the model as functions. Hosted tools are left out,
 //! because agents declare them in every request without being asked to.
 
 use crate::{
