@@ -48,6 +48,14 @@ fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
             .workers
             .push(Process::start(&folder, &[&args[..], &["--programs", programs]].concat()));
     }
+    // A worker reports that it is ready before it is enrolled. A short job could end meanwhile,
+    // without the machine that the test is about.
+    cluster.until("the machines are online and have declared their features", |cluster| {
+        let machines = cluster.run(&["machine", "list", "--key", KEY]);
+        let is_usable =
+            |of: &&Value| of["status"] != "offline" && of["features"]["encryption"] == true;
+        machines.as_array().unwrap().iter().filter(is_usable).count() >= count
+    });
     account
 }
 
@@ -294,14 +302,17 @@ fn programs_run_where_their_account_has_machines() {
     cluster.until("its processes are gone", |_| sleepers() == 0);
 
     // A machine is lost while it runs tasks. The other machine takes them over, and each task
-    // counts once.
-    let job = run(&cluster, &["--tasks", "80"], &["sh", "-c", "sleep 0.1; echo {index}"]).unwrap();
+    // counts once. No task ends earlier, because the job could complete before it is observed.
+    let killed = meeting.path().join("killed");
+    let command = format!("until [ -e {} ]; do sleep 0.05; done; echo {{index}}", killed.display());
+    let job = run(&cluster, &["--tasks", "80"], &["sh", "-c", &command]).unwrap();
     let job = job["job"].as_str().unwrap();
     cluster.until("both machines work for it", |cluster| {
         let machines = state(cluster, job)["machines"].as_array().cloned().unwrap_or_default();
         machines.iter().filter(|machine| machine["leased"].as_u64() > Some(0)).count() == 2
     });
     cluster.workers[0].kill();
+    fs::write(killed, "").unwrap();
     cluster.wait_for_state(job, "completed");
     let tasks = cluster.run(&["job", "tasks", job]);
     let written: Vec<&str> =

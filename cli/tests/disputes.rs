@@ -78,21 +78,6 @@ impl Market {
         self.cluster.workers[worker].text("machine")
     }
 
-    /// Returns the workers from the slowest to the fastest. Their CPU limits do not determine this
-    /// order, because the load of other tests changes while they are measured.
-    fn by_speed<const N: usize>(&self) -> [usize; N] {
-        let machines = self.cluster.run(&["market", "list", "--all"]);
-        let speed = |worker: &usize| {
-            let id = self.machine(*worker);
-            let machine = machines.as_array().unwrap().iter().find(|of| of["machine"] == id);
-            let mut speeds = machine.unwrap()["measured"].as_array().unwrap().iter();
-            speeds.find(|speed| speed["kernel"] == "fgemm").unwrap()["ops_per_s"].as_u64().unwrap()
-        };
-        let mut workers = std::array::from_fn(|worker| worker);
-        workers.sort_by_key(speed);
-        workers
-    }
-
     fn script(&mut self, worker: usize, behaviour: impl Behaviour) {
         Machine::take_over(&mut self.cluster, worker).serve(&self.runtime, behaviour);
     }
@@ -206,7 +191,8 @@ pub(crate) fn assert_convicted(cluster: &Cluster, machine: &str) -> Value {
 fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
     let mut market = Market::new(&["0.3"; 5], 2);
     // The spare is the fastest machine, so that the order admits it however the measured speeds vary.
-    let [honest, first, second, liar, spare] = market.by_speed();
+    let [honest, first, second, liar, spare] =
+        market.cluster.workers_by_speed().try_into().unwrap();
     market.script(first, Slanderer);
     market.script(second, Slanderer);
     let release = Arc::new(Semaphore::new(0));

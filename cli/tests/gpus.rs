@@ -84,13 +84,17 @@ fn train_with_fault(fault: &str) -> (Cluster, String) {
     let (driver, gpu) = add_gpu(&mut cluster);
     buyer(&cluster, &format!("{TRAIN} --steps 300 --here --out here")).unwrap();
     let launches = driver.traffic().unwrap().launches;
+    // A lack of memory can show only while the model is loaded, so that fault must precede the job.
+    let is_memory_fault = fault.starts_with("memory");
+    if is_memory_fault {
+        driver.inject(fault).unwrap();
+    }
     let submitted = buyer(&cluster, &format!("{TRAIN} --steps 300 --machines 3 --detach")).unwrap();
     let job = submitted["job"].as_str().unwrap();
-    // A lack of memory can show only while the model is loaded.
-    if !fault.starts_with("memory") {
+    if !is_memory_fault {
         cluster.until("the GPU trains", |_| driver.traffic().unwrap().launches > launches + 2_000);
+        driver.inject(fault).unwrap();
     }
-    driver.inject(fault).unwrap();
     let closed =
         cluster.follow(&hex::decode(job).unwrap(), "it is closed", |job| job.closed_ms > 0);
     assert_eq!(closed.state, "settled", "{}", closed.reason);

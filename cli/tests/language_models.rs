@@ -170,14 +170,17 @@ fn withheld_deltas_and_faked_divergence_are_caught_and_training_finishes() {
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.3"; 4]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    for (worker, delta) in [(2, None), (3, Some(delta::diverged(3)))] {
+    // Segments are assigned in proportion to the measured speeds, so a slow cheat might get none.
+    let [_, _, second, fastest] = cluster.workers_by_speed().try_into().unwrap();
+    for (worker, delta) in [(second, None), (fastest, Some(delta::diverged(3)))] {
         Machine::take_over(&mut cluster, worker).serve(&runtime, Spoiler { delta });
     }
     let train = "train --data counting.jsonl --layers 1 --width 32 --steps 80 --machines 4 \
                  --rounds 2 --out counter";
     let receipt = buyer(&cluster, train).unwrap();
     assert!(receipt["rounds"] == 2 && receipt["proof"]["verdict"] == "accepted", "{receipt}");
-    for (worker, lied) in cluster.workers.iter().zip([false, false, true, true]) {
+    for (position, worker) in cluster.workers.iter().enumerate() {
+        let lied = [second, fastest].contains(&position);
         let machine = worker.text("machine");
         let share = receipt["shares"]
             .as_array()

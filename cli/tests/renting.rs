@@ -38,6 +38,9 @@ fn every_end_happens_with_real_workers() {
     let (interrupted, next) = outbid(&cluster);
     by_time_buyer_and_seller(&cluster);
     with_its_job(&cluster);
+    // A unit that is left from the measurement would convict the third machine's cheating worker
+    // before its rental has begun. Deciding a unit needs that machine's honest worker.
+    cluster.until("every benchmark work unit is decided", Cluster::is_drilled);
     never_started(&cluster);
     proof_rejected(&mut cluster);
     let trainings = Trainings::new(&cluster);

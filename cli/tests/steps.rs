@@ -99,14 +99,7 @@ fn an_adapter_of_an_uploaded_gguf_file_is_trained_over_tls() {
 
 /// Returns the position of the worker with the highest measured speed.
 pub(crate) fn fastest_worker(cluster: &Cluster) -> usize {
-    let machines = cluster.run(&["market", "list", "--all"]);
-    let speed = |machine: &&Value| {
-        let mut speeds = machine["measured"].as_array().unwrap().iter();
-        let speed = &speeds.find(|speed| speed["kernel"] == "fgemm").unwrap()["ops_per_s"];
-        speed.as_u64().unwrap()
-    };
-    let fastest = &machines.as_array().unwrap().iter().max_by_key(speed).unwrap()["machine"];
-    cluster.workers.iter().position(|worker| *fastest == worker.text("machine")).unwrap()
+    cluster.workers_by_speed().pop().unwrap()
 }
 
 /// Submits a job while a worker is off the market, and offers that worker at the lowest price once

@@ -284,6 +284,21 @@ impl Cluster {
         });
     }
 
+    /// Returns the positions of the workers from the slowest to the fastest. Their CPU limits do not
+    /// determine this order, because the load of other tests changes while they are measured.
+    pub fn workers_by_speed(&self) -> Vec<usize> {
+        let machines = self.run(&["market", "list", "--all"]);
+        let speed = |worker: &usize| {
+            let id = self.workers[*worker].text("machine");
+            let machine = machines.as_array().unwrap().iter().find(|of| of["machine"] == id);
+            let mut speeds = machine.unwrap()["measured"].as_array().unwrap().iter();
+            speeds.find(|speed| speed["kernel"] == "fgemm").unwrap()["ops_per_s"].as_u64().unwrap()
+        };
+        let mut workers = Vec::from_iter(0..self.workers.len());
+        workers.sort_by_key(speed);
+        workers
+    }
+
     /// Returns whether every published benchmark work unit has been decided.
     pub fn is_drilled(&self) -> bool {
         let drilling = self.run(&["drill", "status"]);
