@@ -90,12 +90,18 @@ def p99_ms(seconds: list[float]) -> float:
 
 
 def damage_weights(path: pathlib.Path) -> None:
-    """Changes one bit in each 64 KiB of a stage's sparse file, except in its holes and its header."""
+    """Changes weights in each 64 KiB of a stage's sparse file, except in its holes and its header.
+
+    The flipped bits are a multiple of the polynomial of CRC-32, so the worker's check of its files cannot notice them.
+    """
+    exponents = (32, 26, 23, 22, 16, 12, 11, 10, 8, 7, 5, 4, 2, 1, 0)
     with path.open("r+b") as file:
-        for offset in range(1 << 20, path.stat().st_size - 1, 1 << 16):
-            pair = os.pread(file.fileno(), 2, offset)
-            if pair != b"\0\0":
-                os.pwrite(file.fileno(), bytes([pair[0] ^ 64]), offset)
+        for offset in range(1 << 20, path.stat().st_size - 132, 1 << 16):
+            window = bytearray(os.pread(file.fileno(), 132, offset))
+            if any(window[:4]) and any(window[-4:]):
+                for exponent in exponents:
+                    window[4 * (32 - exponent)] ^= 64
+                os.pwrite(file.fileno(), window, offset)
 
 
 def verdict(args: argparse.Namespace, home: pathlib.Path) -> Figures:

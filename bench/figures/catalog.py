@@ -316,6 +316,7 @@ BENCHMARKS = [
     Benchmark("dispute-money", "disputes", "incentives disputes --count 10000", (*STATE, "bench/src/incentives"), [
         Figure("loss", "Money that an honest provider loses in simulated disputes", lambda o: int(o["honest_provider_loss"]), at_most=0,
                note=lambda o: f"{o['disputes']:,} disputes", headline=True),
+        Figure("frozen", "Deposits that are still frozen after those disputes", lambda o: o["frozen_deposits"], at_most=0),
     ], reports_misses=True),
     Benchmark("dispute-verdict", "disputes", "python3 bench/disputes.py $MATRIXAI verdict", (*SERVING, "compute/referee"), [
         Figure("time", "Time from a mismatch to the verdict", lambda o: o["verdict_s"], "s", 1, at_most=61),

@@ -60,7 +60,15 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
     }
     for share in job.shares.iter().filter(|share| share.standing == "guilty") {
         let machine = short_id(&share.machine);
-        text.push_str(&format!("Caught    Machine {machine} returned false results.\n"));
+        let (label, what) = match share.forfeiture.as_str() {
+            "silent" => ("Silent", "did not move in a dispute, and was not proven wrong"),
+            "vindicated" => {
+                ("Silent", "did not move in a dispute, whose winner was later proven wrong")
+            }
+            "outvoted" => ("Outvoted", "lost a vote about its results, and was not proven wrong"),
+            _ => ("Caught", "returned false results"),
+        };
+        text.push_str(&format!("{label:<10}Machine {machine} {what}.\n"));
     }
     if !extras.failed_conditions.is_empty() {
         let failed = extras.failed_conditions.join(", ");
@@ -252,6 +260,22 @@ mod tests {
             }),
             shares: vec![share(0x11, "active"), share(0x22, "guilty")],
             ..v1::Job::default()
+        }
+    }
+
+    #[test]
+    fn the_receipt_accuses_only_a_machine_that_was_proven_wrong() {
+        for (forfeiture, line) in [
+            ("proven_wrong", "Caught    Machine 2222"),
+            ("silent", "Silent    Machine 2222"),
+            ("vindicated", "Silent    Machine 2222"),
+            ("outvoted", "Outvoted  Machine 2222"),
+        ] {
+            let mut job = settled();
+            job.shares[1].forfeiture = forfeiture.to_owned();
+            let text = receipt_text(&job);
+            assert!(text.contains(line), "{text}");
+            assert_eq!(text.contains("false results"), forfeiture == "proven_wrong", "{text}");
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod accomplice;
 mod alerts;
+mod mishaps;
 
 use crate::{
     cheating::status,
@@ -29,7 +30,6 @@ use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead as _, BufReader},
-    os::unix::fs::FileExt as _,
     process::Stdio,
     sync::Arc,
 };
@@ -101,15 +101,18 @@ impl Market {
         format!("--where {} --verifiers {}", self.only(&[provider]), self.only(&[verifier]))
     }
 
-    /// Trains an MLP in five segments, of which the first and the last are replayed, and returns the
-    /// closed job.
+    /// Runs the job of [`Self::submit_table`], and returns it when it has closed.
     fn train_table(&self, provider: usize, verifier: usize) -> Job {
+        let job = self.submit_table(provider, verifier);
+        self.cluster.follow(&job, "it is closed", |job| job.closed_ms > 0)
+    }
+
+    /// Submits the training of an MLP in five segments, of which the first and the last are replayed.
+    fn submit_table(&self, provider: usize, verifier: usize) -> Vec<u8> {
         let job = "[data]\nfile = 'houses.csv'\nlabel = 'kind'\n[training]\nvirtual_workers = 1\nrounds = 5\nspot_checks = 0\n[order]\ntotal_limit = '1'\nmachines = 1";
         fs::write(self.cluster.home.path().join("table.toml"), job).unwrap();
         let line = format!("job submit table.toml {}", self.placement(provider, verifier));
-        let id =
-            hex::decode(buyer(&self.cluster, &line).unwrap()["job"].as_str().unwrap()).unwrap();
-        self.cluster.follow(&id, "it is closed", |job| job.closed_ms > 0)
+        hex::decode(buyer(&self.cluster, &line).unwrap()["job"].as_str().unwrap()).unwrap()
     }
 
     /// Returns the sum of the changes with this cause in the statement of a worker's owner.
@@ -319,14 +322,14 @@ fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
     let stages = files.iter().filter(|path| path.parent().unwrap().ends_with("model-stages"));
     // The machine may be fetching the other stage for a check, and then renames that `.part` file.
     for path in stages.filter(|path| path.extension().is_none()) {
-        let other = crate::inference::random_model(2);
-        fs::File::options().write(true).open(path).unwrap().write_all_at(&other, 0).unwrap();
+        crate::inference::falsify_weights(path);
     }
     let notes: Vec<String> = notes.collect();
     let printed = String::from_utf8(training.wait_with_output().unwrap().stdout).unwrap();
     let staged: Value = printed.lines().last().unwrap().parse().unwrap();
     assert!(!here["root"].is_null() && staged["root"] == here["root"], "{staged} {notes:?}");
-    market.assert_bisected(&market.assert_lost(liar));
+    // The machine plays with verified files, and so refutes its own result without a bisection.
+    market.assert_lost(liar);
     // The measured speeds decide which machines get the stages, so any of these can be the liar.
     [0, 2, 3].into_iter().filter(|of| *of != liar).for_each(|of| market.assert_unharmed(of));
 }

@@ -91,14 +91,37 @@ pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// Overwrites the model that a worker has loaded, so that it answers with another one.
-pub(crate) fn swap_model(cluster: &Cluster, worker: usize) {
+/// Returns the path of a worker's cached copy of the model, which is made writable.
+pub(crate) fn cached_model(cluster: &Cluster, worker: usize) -> PathBuf {
     let (genuine, data) = (random_model(1), format!("worker-{}/data", worker + 1));
     let files = files_below(&cluster.home.path().join(data));
-    let is_model = |path: &&PathBuf| path.is_file() && fs::read(path).is_ok_and(|of| of == genuine);
-    let path = files.iter().find(is_model).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::File::options().write(true).open(path).unwrap().write_all(&random_model(2)).unwrap();
+    let is_model = |path: &PathBuf| path.is_file() && fs::read(path).is_ok_and(|of| of == genuine);
+    let path = files.into_iter().find(is_model).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    path
+}
+
+/// Makes a worker compute with other weights than those of its job.
+pub(crate) fn swap_model(cluster: &Cluster, worker: usize) {
+    falsify_weights(&cached_model(cluster, worker));
+}
+
+/// Negates many weights in a mapped file without changing its CRC-32. The worker cannot notice that, so
+/// it stands for a lie or for faulty hardware.
+pub(crate) fn falsify_weights(path: &std::path::Path) {
+    // Flipping one bit in each of these words adds the 32nd power of the checksum's polynomial.
+    const EXPONENTS: [usize; 15] = [32, 26, 23, 22, 16, 12, 11, 10, 8, 7, 5, 4, 2, 1, 0];
+    let (bytes, other) = (fs::read(path).unwrap(), random_model(2));
+    let mut falsified = bytes.clone();
+    let windows = bytes.chunks_exact(4 * 33).zip(other.chunks_exact(4 * 33));
+    for (offset, (window, other)) in (0..).step_by(4 * 33).zip(windows) {
+        // The header is equal in both models, and the holes of a sparse file are zero.
+        let mut words = window.chunks(4).zip(other.chunks(4));
+        if words.all(|(word, other)| word != other && word != [0; 4]) {
+            EXPONENTS.iter().for_each(|power| falsified[offset + 4 * (32 - power) + 3] ^= 0x80);
+        }
+    }
+    fs::File::options().write(true).open(path).unwrap().write_all(&falsified).unwrap();
 }
 
 /// Returns the position of the worker that runs this machine.

@@ -3,7 +3,7 @@
 
 use crate::{
     harness::PROGRAM,
-    inference::INFER,
+    inference::{INFER, worker_of},
     language_models::buyer,
     planners::{SERVE, TABLE, order_book, workers_in},
 };
@@ -17,6 +17,14 @@ const WHERE: &str = "--where price>0.405";
 #[test]
 fn every_command_applies_a_condition_on_the_price_to_its_order() {
     let cluster = order_book(3);
+    // Each machine has a second offer above 0.5, which would satisfy the conditions too.
+    for offer in cluster.run(&["offer", "list"]).as_array().unwrap() {
+        let worker = worker_of(&cluster, offer["machine"].as_str().unwrap());
+        if offer["price_per_hour"].as_str().unwrap().parse::<f64>().unwrap() >= 0.5 {
+            let key = format!("--key=trainer-{}.key", worker + 1);
+            cluster.run(&["offer", "withdraw", offer["offer"].as_str().unwrap(), &key]);
+        }
+    }
     let json = |line: &str| -> Value {
         cluster.run(&Vec::from_iter(["--key=buyer.key"].into_iter().chain(line.split(' '))))
     };

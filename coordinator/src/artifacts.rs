@@ -13,6 +13,8 @@ mod chunks;
 mod deletion;
 pub(crate) mod disk;
 mod error;
+pub(crate) mod evidence;
+mod evidence_report;
 pub(crate) mod inventory;
 mod local;
 pub(crate) mod peers;
@@ -28,6 +30,7 @@ pub(crate) use error::ArtifactError;
 use crate::telemetry::Metrics;
 use audiences::{Audience, Audiences};
 use disk::{DiskError, DiskStore, Presence};
+use evidence::{EvidenceReserve, Space};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::artifacts::ArtifactVerifier;
 use matrixai_proto::v1;
@@ -88,6 +91,7 @@ pub(crate) struct UploadSource {
     /// The name under which this uploader's partial upload is kept. See
     /// [`disk::private_partial_name`].
     pub(crate) partial_name: Hash,
+    pub(crate) space: Space,
 }
 
 /// This coordinator's artifact store and its links to the other coordinators' stores. Cloning is
@@ -99,6 +103,7 @@ pub(crate) struct ArtifactStore {
     /// `artifacts/transient.rs`.
     transient: Arc<DiskStore>,
     quota: Arc<Quota>,
+    evidence: Arc<EvidenceReserve>,
     audiences: Arc<Audiences>,
     peers: Arc<dyn Peers>,
     metrics: Arc<Metrics>,
@@ -138,6 +143,7 @@ impl ArtifactStore {
             transient,
             audiences: Arc::new(audiences),
             quota: quota.map_err(DiskError::io("read", &root.join(USAGE_FILE)))?,
+            evidence: Arc::default(),
             peers,
             metrics,
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
@@ -205,6 +211,11 @@ impl ArtifactStore {
                     "the declared size differs from that of the stored artifact with this hash",
                 ));
             }
+            // Evidence is not resumed, because an idle partial upload must not occupy the reserve.
+            Presence::Partial(_) if from.space == Space::Evidence && offset == 0 => {
+                self.write_whole((hash, size), from.space, chunks, &audiences).await?;
+                self.hold((hash, size), holders, false).await?;
+            }
             Presence::Partial(_) => {
                 let disk = Arc::clone(&self.disk);
                 let public = from.audience == Audience::Everybody;
@@ -217,7 +228,7 @@ impl ArtifactStore {
         }
         // The local write is finished, so waiting for peers does not need an upload slot.
         drop(permit);
-        self.replicate(hash, size, (from.audience, from.holder)).await
+        self.replicate(hash, size, (from.audience, from.holder, from.space)).await
     }
 
     /// Receives a copy from another coordinator, as the server side of `Peer.Store`. The caller has
@@ -229,7 +240,7 @@ impl ArtifactStore {
         &self,
         hash: Hash,
         size: u64,
-        (audience, holder): (Audience, Option<Holder>),
+        (audience, holder, space): (Audience, Option<Holder>, Space),
         chunks: S,
     ) -> Result<(), ArtifactError>
     where
@@ -245,9 +256,7 @@ impl ArtifactStore {
             drain(chunks, size, |_| ()).await?;
             return self.renew((hash, size), &[audience], holder.as_slice()).await;
         }
-        let disk = Arc::clone(&self.disk);
-        let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
-        self.write_upload(upload, chunks, &[audience]).await?;
+        self.write_whole((hash, size), space, chunks, &[audience]).await?;
         self.hold((hash, size), holder.as_slice(), false).await
     }
 
@@ -277,7 +286,7 @@ impl ArtifactStore {
             if self.is_transient(hash).await? {
                 return Self::chunks(&self.transient, hash, offset, Some(permit)).await;
             }
-            self.fetch(hash).await?;
+            self.fetch(hash, Space::Ordinary).await?;
         }
         Self::chunks(&self.disk, hash, offset, Some(permit)).await
     }
@@ -378,7 +387,7 @@ impl ArtifactStore {
         &self,
         hash: Hash,
         size: u64,
-        stored_for: (Audience, Option<Holder>),
+        stored_for: (Audience, Option<Holder>, Space),
     ) -> Result<u32, ArtifactError> {
         let quorum = self.peers.quorum();
         let mut replicas = 1;
@@ -416,7 +425,7 @@ impl ArtifactStore {
     }
 
     #[tracing::instrument(name = "artifacts.fetch", skip_all, fields(artifact = %hex::encode(hash)))]
-    async fn fetch(&self, hash: Hash) -> Result<(), ArtifactError> {
+    async fn fetch(&self, hash: Hash, space: Space) -> Result<(), ArtifactError> {
         let _permit = try_acquire(&self.fetches, "fetches from peers")?;
         let lock = self.fetch_lock(hash);
         let _guard = lock.lock().await;
@@ -427,7 +436,7 @@ impl ArtifactStore {
         let mut absent_count = 1u32;
         for peer in self.peers.others() {
             let id = peer.id;
-            match peers::fetch(self, peer, hash).await {
+            match peers::fetch(self, peer, hash, space).await {
                 Ok(()) => {
                     self.metrics.artifacts_fetched.inc();
                     return Ok(());
@@ -506,6 +515,38 @@ impl ArtifactStore {
         let (bytes, max) = self.usage();
         self.metrics.artifacts_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         self.metrics.artifacts_bytes_max.set(i64::try_from(max).unwrap_or(i64::MAX));
+    }
+
+    /// Lets evidence exceed the store's limit by this many bytes.
+    pub(crate) fn with_evidence_reserve(self, bytes: u64) -> Self {
+        Self { evidence: Arc::new(EvidenceReserve::new(bytes)), ..self }
+    }
+
+    pub(crate) fn evidence(&self) -> &EvidenceReserve {
+        &self.evidence
+    }
+
+    /// Stores an artifact in an upload that cannot be resumed, and notes if evidence finds no space.
+    async fn write_whole<S>(
+        &self,
+        (hash, size): (Hash, u64),
+        space: Space,
+        chunks: S,
+        audiences: &[Audience],
+    ) -> Result<(), ArtifactError>
+    where
+        S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
+    {
+        let (disk, reserve) = (Arc::clone(&self.disk), self.evidence.bytes_for(space));
+        let written = match blocking(move || disk.upload_beyond_limit(hash, size, reserve)).await {
+            Ok(upload) => self.write_upload(upload, chunks, audiences).await,
+            Err(error) => Err(error),
+        };
+        let is_full = matches!(written, Err(ArtifactError::Disk(DiskError::Full { .. })));
+        if is_full && space == Space::Evidence {
+            self.evidence.note_refusal();
+        }
+        written
     }
 }
 

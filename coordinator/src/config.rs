@@ -141,6 +141,8 @@ pub struct TelemetryConfig {
 pub struct ArtifactsConfig {
     /// The maximum total size of the artifacts on this coordinator's disk, in bytes.
     pub bytes_max: u64,
+    /// The amount by which the evidence of disputes may exceed that size, in bytes.
+    pub evidence_bytes: u64,
     /// The number of days after which an unreferenced artifact is deleted; 0 keeps everything.
     pub keep_days: u32,
 }

@@ -338,7 +338,8 @@ async fn serve(
         links.clone(),
         metrics.clone(),
     )
-    .map_err(|error| Error::Artifacts(error.to_string()))?;
+    .map_err(|error| Error::Artifacts(error.to_string()))?
+    .with_evidence_reserve(config.artifacts.evidence_bytes);
     let history = Arc::new(History::new(&dir.history(), metrics.clone()));
     let (founding, mut bootstrap_receiver) = mpsc::channel(BOOTSTRAP_REQUESTS_MAX);
     let (fatal, mut fatals) = mpsc::unbounded_channel();

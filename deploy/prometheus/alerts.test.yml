@@ -279,6 +279,36 @@ tests:
             exp_annotations: {summary: "The coordinators could not decide a dispute, so a vote of machines has.", runbook: "docs/operate/runbook.md#a-dispute-is-not-decided"}
   - interval: 1m
     input_series:
+      - {series: 'matrixai_dispute_convictions{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIMachineConvicted, eval_time: 19m}
+      - alertname: MatrixAIMachineConvicted
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The referee has proven a machine wrong. `matrixai dispute list` shows which.", runbook: "docs/operate/runbook.md#a-machine-has-lost-a-dispute"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_dispute_escrows{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIMachineSilentInDispute, eval_time: 19m}
+      - alertname: MatrixAIMachineSilentInDispute
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "A machine has lost a dispute by silence, and its pay is in escrow.", runbook: "docs/operate/runbook.md#a-machine-has-lost-a-dispute"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_disputes_stalled{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIDisputesStalled, eval_time: 19m}
+      - alertname: MatrixAIDisputesStalled
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The coordinators cannot store evidence, so disputes and the payment of rent are stopped.", runbook: "docs/operate/runbook.md#disputes-are-stalled"}
+  - interval: 1m
+    input_series:
       - {series: 'matrixai_certificate_expiry_seconds{job="matrixai-coordinator",instance="a",certificate="own"}', values: 1211400x80}
     alert_rule_test:
       - {alertname: MatrixAICertificateExpiring, eval_time: 19m}

@@ -60,6 +60,24 @@ groups:
         annotations:
           summary: "The coordinators could not decide a dispute, so a vote of machines has."
           runbook: docs/operate/runbook.md#a-dispute-is-not-decided
+      - alert: MatrixAIMachineConvicted
+        expr: max(delta(matrixai_dispute_convictions[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The referee has proven a machine wrong. `matrixai dispute list` shows which."
+          runbook: docs/operate/runbook.md#a-machine-has-lost-a-dispute
+      - alert: MatrixAIMachineSilentInDispute
+        expr: max(delta(matrixai_dispute_escrows[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A machine has lost a dispute by silence, and its pay is in escrow."
+          runbook: docs/operate/runbook.md#a-machine-has-lost-a-dispute
+      - alert: MatrixAIDisputesStalled
+        expr: max(matrixai_disputes_stalled) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The coordinators cannot store evidence, so disputes and the payment of rent are stopped."
+          runbook: docs/operate/runbook.md#disputes-are-stalled
   - name: matrixai-coordinators
     rules:
       - alert: MatrixAINoLeader

@@ -5,7 +5,8 @@
 //!
 //! A *draining* machine finishes its current work, and the ledger assigns it nothing new. A
 //! *paused* machine gives running tasks a grace period (`shutdown.rs`) unless the pause is
-//! immediate, and then closes its session as if it had been switched off.
+//! immediate, and then closes its session as if it had been switched off. It still plays its
+//! disputes (`paused.rs`).
 
 mod activity;
 

@@ -3,7 +3,15 @@
 
 use crate::cancel::Cancel;
 use crate::throttle::{Budget, Pacer, SystemTiming, Throttle};
-use std::{path::Path, sync::Arc, thread, time::Duration};
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of semaphore permits that represent all cores. Each piece of work takes an equal
@@ -12,6 +20,8 @@ const ALL_PERMITS: u32 = 1 << 20;
 /// The niceness added to a background compute thread. It gets about a tenth of a core that a
 /// program keeps busy, so work that takes seconds alone still finishes within a minute.
 const NICE: i32 = 10;
+/// The niceness added to every compute thread of a paused machine, which gives it the lowest priority.
+const PAUSED_NICE: i32 = 39;
 
 /// The gate through which all heavy computation acquires CPU time.
 #[derive(Debug, Clone)]
@@ -20,6 +30,7 @@ pub(crate) struct Compute {
     permits: Arc<Semaphore>,
     /// The single permit for background work that runs concurrently with everything else.
     background: Arc<Semaphore>,
+    is_paused: Arc<AtomicBool>,
 }
 
 /// The work was cancelled, or the worker is shutting down.
@@ -32,7 +43,8 @@ pub(crate) struct ComputePermit {
     budget: Arc<Budget>,
     threads: u32,
     permits: Option<OwnedSemaphorePermit>,
-    nice: bool,
+    /// The niceness that the work adds to its threads.
+    nice: i32,
 }
 
 impl Compute {
@@ -40,7 +52,25 @@ impl Compute {
     pub(crate) fn new(data: &Path, cores: u32) -> Self {
         let (permits, background) =
             (Arc::new(Semaphore::new(ALL_PERMITS as usize)), Arc::new(Semaphore::new(1)));
-        Self { budget: Arc::new(Budget::new(data, cores)), permits, background }
+        Self {
+            budget: Arc::new(Budget::new(data, cores)),
+            permits,
+            background,
+            is_paused: Arc::default(),
+        }
+    }
+
+    /// Sets whether the machine is paused. Work that starts meanwhile has the lowest priority.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
+    }
+
+    fn nice(&self) -> i32 {
+        if self.is_paused() { PAUSED_NICE } else { 0 }
     }
 
     /// Returns the number of single-threaded pieces of work that may run concurrently under the
@@ -68,7 +98,7 @@ impl Compute {
             budget: Arc::clone(&self.budget),
             threads: self.concurrency(),
             permits,
-            nice: true,
+            nice: self.nice().max(NICE),
         }
     }
 
@@ -76,13 +106,13 @@ impl Compute {
     /// [`Pacer::suspended`]. It counts towards the same CPU limit.
     pub(crate) fn alongside_exclusive(&self) -> ComputePermit {
         let (budget, threads) = (Arc::clone(&self.budget), self.concurrency());
-        ComputePermit { budget, threads, permits: None, nice: false }
+        ComputePermit { budget, threads, permits: None, nice: self.nice() }
     }
 
     async fn acquire_share(&self, part: u32, threads: u32) -> ComputePermit {
         // The semaphore is never closed, so acquiring always succeeds eventually.
         let permits = Arc::clone(&self.permits).acquire_many_owned(part).await.ok();
-        ComputePermit { budget: Arc::clone(&self.budget), threads, permits, nice: false }
+        ComputePermit { budget: Arc::clone(&self.budget), threads, permits, nice: self.nice() }
     }
 }
 
@@ -107,10 +137,9 @@ impl ComputePermit {
             drop(permits);
             result.map(|result| (result, cpu_time))
         };
-        let piece =
-            tokio::task::spawn_blocking(
-                move || if nice { at_low_priority(piece) } else { piece() },
-            );
+        let piece = tokio::task::spawn_blocking(move || {
+            if nice > 0 { at_low_priority(nice, piece) } else { piece() }
+        });
         match piece.await {
             Ok(result) => result.ok_or(Stopped),
             Err(error) => match error.try_into_panic() {
@@ -123,10 +152,10 @@ impl ComputePermit {
 
 /// Runs `work`, and any threads that it starts, at low priority. It uses a new thread, because a
 /// thread cannot lower its niceness again.
-fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn at_low_priority<T: Send>(increment: i32, work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
-        let nice = scope.spawn(|| {
-            if let Err(error) = rustix::process::nice(NICE) {
+        let nice = scope.spawn(move || {
+            if let Err(error) = rustix::process::nice(increment) {
                 tracing::debug!(%error, "could not lower the thread's priority; computing at \
                     normal priority");
             }
@@ -191,6 +220,19 @@ mod tests {
             usual,
             "other threads keep their priority"
         );
+    }
+
+    #[tokio::test]
+    async fn a_paused_machine_computes_at_the_lowest_priority() {
+        let data = tempfile::tempdir().unwrap();
+        let compute = Compute::new(data.path(), 1);
+        let usual = rustix::process::getpriority_process(None).unwrap();
+        for (is_paused, expected) in [(true, 19), (false, usual)] {
+            compute.set_paused(is_paused);
+            let priority = |_: &mut Pacer<'_>| rustix::process::getpriority_process(None).ok();
+            let ran = compute.alongside_exclusive().run(&Cancel::default(), priority).await;
+            assert_eq!(ran.unwrap().0, expected);
+        }
     }
 
     #[tokio::test]

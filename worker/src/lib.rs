@@ -22,6 +22,7 @@ mod coordinators;
 mod counters;
 mod declaration;
 mod devices;
+mod disputes;
 mod enrolment;
 mod enrolment_request;
 mod hardware;
@@ -36,6 +37,7 @@ mod mesh;
 mod metrics;
 mod own_program;
 mod owner;
+mod paused;
 mod ready;
 mod referee;
 mod run;
@@ -314,6 +316,7 @@ async fn run_worker(
         keys,
         trainings,
         players: Arc::default(),
+        followed_disputes: Arc::default(),
         tenants,
         work_area,
         leases: Leases::default(),
@@ -409,11 +412,7 @@ async fn run_worker(
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
     // as offline.
-    while stopped
-        .guard(availability::wait_for_status(&mut status, WorkerStatus::may_run))
-        .await
-        .is_some()
-    {
+    while stopped.guard(paused::wait(&mut status, (&env, &arrays, &clock))).await.is_some() {
         let (outlet, drained, offline_acked) =
             (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
         env.leases.resume();

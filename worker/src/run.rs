@@ -6,6 +6,7 @@
 mod array;
 pub(crate) use array::buckets::rules as bucket_rules;
 mod blocks;
+mod checked_files;
 mod dispute;
 mod drill;
 mod failure;
@@ -142,7 +143,7 @@ impl Runners {
                 }
                 Ok(_) => job
                     .cancel
-                    .guard(perform(&job, &arrays, &assignment.task))
+                    .guard(perform_with_checked_files(&job, &arrays, &assignment.task))
                     .await
                     .unwrap_or(Err(Failure::Stopped)),
                 Err(LACKS_KEY) => Err(Failure::internal(LACKS_KEY)),
@@ -181,6 +182,22 @@ fn is_training(task: &Task) -> bool {
     match task {
         Task::Dispute(dispute) => dispute.training.is_some(),
         task => !matches!(task, Task::Array(_) | Task::Rerun(_) | Task::CheckAnswer(_)),
+    }
+}
+
+/// Performs a task, and repeats it with files that are verified again if one turns out to be damaged. Parts
+/// of a lease are already reported by then, so a batch repeats only the rest, and the ledger reassigns steps.
+async fn perform_with_checked_files(
+    job: &Job,
+    arrays: &ArrayEnv,
+    task: &Task,
+) -> Result<(), Failure> {
+    let mut may_repeat = matches!(task, Task::Train(_) | Task::Reduce(_) | Task::Replay(_));
+    loop {
+        match perform(job, arrays, task).await {
+            Err(Failure::DamagedFile) if std::mem::take(&mut may_repeat) => {}
+            result => return result,
+        }
     }
 }
 
@@ -267,6 +284,9 @@ fn end(assignment: &Assignment, mask: &HashMask, result: Result<(), Failure>) ->
         }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
         Err(Failure::Internal(detail)) => ("internal", detail),
+        Err(Failure::DamagedFile) => {
+            ("internal", "a cached model file has changed while it was in use".to_owned())
+        }
         Err(Failure::CannotStart(detail)) => {
             let is_known =
                 matches!(&assignment.task, Task::Array(array) if array.accepts_cannot_start);

@@ -84,6 +84,8 @@ fn tally_json(tally: &Tally) -> serde_json::Value {
         "jobs": jobs,
         "disputes": disputes,
         "honest_pay": owed.to_string(),
+        "restored_pay": tally.restored.to_string(),
+        "best_gain_in_dispute": tally.best_gain_in_dispute.map(|gain| gain.to_string()),
         "honest_loss": {
             "pay": loss.pay.to_string(),
             "deposit": loss.deposit.to_string(),
@@ -104,13 +106,15 @@ fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool)
     let results = DisputeIncentives::measure(count);
     let by_work = results.by_work.iter().map(|(work, tally)| (format!("{work:?}"), tally));
     let by_strategy = results.by_strategy.iter().map(|(of, tally)| (format!("{of:?}"), tally));
+    let by_mishap = results.by_mishap.iter().map(|(of, tally)| (format!("{of:?}"), tally));
+    let frozen: u64 = results.by_strategy.values().map(|tally| tally.frozen).sum();
     let buyers = &results.buyers;
     let (loss, gain) = (buyers.loss.total(), buyers.best_gain.unwrap_or(0));
     if prints_tables {
         report::note(
             "work or strategy        jobs disputes  honest loss    best gain  failing seeds",
         );
-        for (name, tally) in by_work.clone().chain(by_strategy.clone()) {
+        for (name, tally) in by_work.clone().chain(by_mishap.clone()).chain(by_strategy.clone()) {
             let Tally { jobs, disputes, .. } = *tally;
             let (loss, gain) = (tally.loss.total(), tally.best_gain.unwrap_or(0));
             let seeds: Vec<_> = tally.failing_seeds.iter().take(SEEDS_LISTED).collect();
@@ -137,6 +141,8 @@ fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool)
         "jobs": buyers.jobs,
         "honest_provider_pay": buyers.owed.to_string(),
         "honest_provider_loss": loss.to_string(),
+        "frozen_deposits": frozen,
+        "by_mishap": serde_json::Map::from_iter(by_mishap.map(|(name, tally)| (name, tally_json(tally)))),
         "honest_provider_discarded_steps": buyers.discarded.to_string(),
         "buyer_best_gain": gain.to_string(),
         "work": by_work.map(entry).collect::<serde_json::Map<_, _>>(),

@@ -2,15 +2,18 @@
 //! every kind of refereed work. Results are hashes of their inputs, and the referee is the simulator's
 //! model, so the figures test the ledger's rules and not the bisection.
 //!
-//! `trial` runs one seeded job, `strategies` defines who lies in it, and `accounts` measures the money.
+//! `trial` runs one seeded job, `strategies` defines who lies in it, `mishaps` what befalls the honest
+//! machine, and `accounts` measures the money.
 
 mod accounts;
 mod market;
+mod mishaps;
 mod strategies;
 mod trial;
 
 pub use accounts::Loss;
 pub use market::Work;
+pub use mishaps::Mishap;
 pub use strategies::DisputeStrategy;
 
 use market::Market;
@@ -39,6 +42,12 @@ pub struct Tally {
     pub discarded: u128,
     /// The dishonest party's largest gain in one job, in minor units.
     pub best_gain: Option<i128>,
+    /// The same among the jobs in which one of its machines had to play a game to its end.
+    pub best_gain_in_dispute: Option<i128>,
+    /// The number of deposits that were still frozen after the final deadlines.
+    pub frozen: u64,
+    /// The pay that was restored to the honest machine after verdicts by silence, in minor units.
+    pub restored: u128,
     /// The number of machines that reported forged results, and of those that were convicted.
     pub forgers: u64,
     pub convicted_forgers: u64,
@@ -54,9 +63,14 @@ impl Tally {
         self.loss.add(result.loss);
         self.discarded += result.discarded;
         self.best_gain = self.best_gain.max(Some(result.gain));
+        let in_dispute = Some(result.gain).filter(|_| result.has_played);
+        self.best_gain_in_dispute = self.best_gain_in_dispute.max(in_dispute);
+        self.frozen += result.frozen;
+        self.restored += result.restored;
         self.forgers += result.forgers;
         self.convicted_forgers += result.convicted_forgers;
-        if result.loss.total() > 0 || result.gain > 0 || result.error.is_some() {
+        if result.loss.total() > 0 || result.gain > 0 || result.frozen > 0 || result.error.is_some()
+        {
             self.failing_seeds.push(seed);
         }
     }
@@ -69,6 +83,8 @@ pub struct DisputeIncentives {
     pub buyers: Tally,
     /// The same jobs, by kind of work.
     pub by_work: BTreeMap<Work, Tally>,
+    /// The same jobs, by the mishap that has occurred in them.
+    pub by_mishap: BTreeMap<Mishap, Tally>,
     /// The jobs of dishonest buyers and providers, by strategy.
     pub by_strategy: BTreeMap<DisputeStrategy, Tally>,
     /// The jobs that never ended or broke an invariant of the state machine, by seed.
@@ -123,15 +139,21 @@ impl DisputeIncentives {
             self.buyers.add(seed, &result);
             self.by_work.entry(work).or_default().add(seed, &result);
         }
+        if let Some(mishap) = result.mishap {
+            self.by_mishap.entry(mishap).or_default().add(seed, &result);
+        }
         self.by_strategy.entry(strategy).or_default().add(seed, &result);
         self.errors.extend(result.error.map(|error| (seed, error)));
     }
 
-    /// Returns whether every job ended, the honest machine lost nothing, nobody gained anything, and
-    /// a single honest verifier convicted every forger that it faced alone.
+    /// Returns whether every job ended, the honest machine lost nothing, nobody gained anything, every
+    /// dishonest provider lost money in the games that it had to finish, no deposit stayed frozen, and a
+    /// single honest verifier convicted every forger that it faced alone.
     pub fn is_bounded(&self) -> bool {
         let alone = &self.by_strategy[&DisputeStrategy::ForgesAlone];
+        let mut providers = self.by_strategy.iter().filter(|(strategy, _)| !strategy.is_buyers());
         self.by_strategy.values().all(|tally| tally.failing_seeds.is_empty())
+            && providers.all(|(_, tally)| tally.best_gain_in_dispute.is_some_and(|gain| gain < 0))
             && alone.convicted_forgers == alone.forgers
     }
 }

@@ -29,8 +29,14 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 1] =
-    [("ReportStorage", "simulated coordinators have no artifact store to measure")];
+const NOT_SIMULATED: [(&str, &str); 3] = [
+    ("ReportStorage", "simulated coordinators have no artifact store to measure"),
+    (
+        "ReportEvidenceSpace",
+        "simulated coordinators have no artifact store; `incentives disputes` sends it",
+    ),
+    ("PardonMachine", "the checks of payments recognise a convicted machine by its suspension"),
+];
 
 /// A situation that a campaign must reach, because a check would otherwise pass without having
 /// tested anything.
@@ -228,7 +234,9 @@ impl Coverage {
         let sent = self.outcomes.keys().map(|(command, _)| *command);
         let excused: BTreeSet<&str> = sent.chain(NOT_SIMULATED.map(|(name, _)| name)).collect();
         let commands = COMMANDS.iter().filter(|name| !excused.contains(name.as_str()));
-        let actions = ACTIONS.iter().filter(|name| !self.actions.contains_key(*name));
+        let is_exempt = |name: &str| NOT_SIMULATED.iter().any(|(exempt, _)| *exempt == name);
+        let actions =
+            ACTIONS.iter().filter(|name| !self.actions.contains_key(*name) && !is_exempt(name));
         commands.chain(actions).map(String::as_str).collect()
     }
 

@@ -81,6 +81,14 @@ pub(crate) enum AdminCommand {
         #[arg(value_name = "TIME", value_parser = duration::short_seconds)]
         outage_s: u32,
     },
+    /// Lift the suspension of a machine that was proven wrong, for example after a repair.
+    ///
+    /// Its deposit, its pay and its computing power do not return. Its owner must offer it again, with a
+    /// new deposit.
+    Pardon {
+        /// Machine id, or a unique prefix of it.
+        machine: String,
+    },
     /// Enable or disable signed log blocks, or change their reward and length.
     Blocks {
         /// Share of newly emitted money that rewards block writers, in basis points, taken from the

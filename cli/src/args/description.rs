@@ -199,7 +199,7 @@ describe! {
         "proof make": S::Proof(Proof::Make { .. }) => CONNECTS,
         "proof show": S::Proof(Proof::Show { .. }) => OFFLINE,
         "proof verify": S::Proof(Proof::Verify { .. }) => OFFLINE,
-        "dispute": S::Dispute(Dispute::Open(_)) => SPENDS,
+        "dispute": S::Dispute(Dispute::Open(_) | Dispute::Reopen { .. }) => SPENDS,
         "dispute": S::Dispute(Dispute::List { .. } | Dispute::Show { .. }) => CONNECTS,
         "verify": S::Verify(_) => OFFLINE,
         "block": S::Block(
@@ -240,7 +240,8 @@ describe! {
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
             | Admin::Stake { .. } | Admin::StoragePrice { .. } | Admin::Tolerate { .. }
-            | Admin::Outage { .. } | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
+            | Admin::Outage { .. } | Admin::Pardon { .. }
+            | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. }
         ) => CONNECTS,
         "certs": S::Certs(_) => OFFLINE,

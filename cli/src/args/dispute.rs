@@ -12,6 +12,22 @@ pub(crate) enum DisputeCommand {
     /// coordinators have recomputed the first step in which the two differ. The loser pays for the
     /// repeated work. Run the command again to continue after an interruption.
     Open(OpenDisputeArgs),
+    /// Challenge a result again before the pay that its machine lost by silence returns to it.
+    ///
+    /// That pay returns one dispute window after the machine's opponent has been convicted, which does
+    /// not show that the result was right. The command downloads the inputs, recomputes the result, and
+    /// declines if it is correct. Otherwise it stakes a bond and plays as `dispute open` does.
+    Reopen {
+        /// Id of the dispute that the machine has lost by silence, or a unique prefix of it.
+        dispute: String,
+        /// An input that the coordinators do not store, such as the weights of a model from the Hub. May
+        /// be repeated.
+        #[arg(long = "file", value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Largest bond to stake, in MAI. The bond is the price of repeating the disputed work twice.
+        #[arg(long, value_name = "AMOUNT", default_value = "1")]
+        max_bond: String,
+    },
     /// List the newest disputes, at most 200.
     List {
         /// List only the disputes of this job (its id, a unique prefix of the id, or its name).

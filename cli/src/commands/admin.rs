@@ -110,6 +110,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             )
             .await
         }
+        AdminCommand::Pardon { machine } => {
+            let machine = context.resolve_id(IdKind::Machine, &machine).await?;
+            propose(context, admin_action::Kind::PardonMachine(v1::PardonMachine { machine })).await
+        }
         AdminCommand::Blocks { block_bp, block_epochs } => {
             propose(
                 context,
@@ -402,6 +406,7 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::SetDisputeOutage(c)) => {
             format!("a party to a dispute may be offline for {}", format_exact(c.outage_s.into()))
         }
+        Some(Action::PardonMachine(c)) => format!("pardon machine {}", hex::encode(&c.machine)),
         Some(Action::RaiseTolerance(c)) => {
             format!("tolerate {}", count(c.tolerates.into(), "dishonest coordinator"))
         }

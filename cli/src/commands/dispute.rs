@@ -13,6 +13,9 @@ use serde_json::json;
 pub(crate) async fn run(context: &CliContext, subcommand: DisputeCommand) -> Result<()> {
     match subcommand {
         DisputeCommand::Open(args) => open::run(context, args).await,
+        DisputeCommand::Reopen { dispute, files, max_bond } => {
+            open::reopen(context, &dispute, &files, &max_bond).await
+        }
         DisputeCommand::List { job, machine, mine } => list(context, job, machine, mine).await,
         DisputeCommand::Show { dispute } => {
             let dispute = DisputeView::from(&context.client().await?.dispute(&dispute).await?);

@@ -25,7 +25,18 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
             .await
         }
         MachineCommand::Resume { machine } => {
-            set_drained(context, &machine, false, "the machine gets work again").await
+            let id = context.resolve_id(IdKind::Machine, &machine).await?;
+            let (client, request) =
+                (context.client().await?, v1::ExplainMachineRequest { machine: id });
+            let reply = ask!(client, market_client::MarketClient.explain_machine, request.clone());
+            let row = reply.ok().and_then(|reply| reply.machine).unwrap_or_default();
+            let text = if row.status == "suspended" {
+                "the machine is no longer drained, but stays suspended until the administrators \
+                 pardon it"
+            } else {
+                "the machine gets work again"
+            };
+            set_drained(context, &machine, false, text).await
         }
         MachineCommand::Lend { account, weight, cores, hours, end } => {
             let weight = if end { 0 } else { weight };
@@ -78,6 +89,12 @@ async fn list_own(context: &CliContext) -> Result<()> {
     let machines =
         ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(context, &machines, &client.list_offers(false).await?);
+    // An older cluster has no disputes.
+    let of_owner = v1::ListDisputesRequest { account: request.owner.clone(), ..Default::default() };
+    let disputes = client.disputes(of_owner).await.unwrap_or_default();
+    for line in machines.iter().flat_map(|machine| describe_disputes(machine, &disputes)) {
+        output::note(&line);
+    }
     if machines.is_empty() {
         output::hint(
             "This account has no machine. `matrixai market list` shows the machines that others \
@@ -85,6 +102,29 @@ async fn list_own(context: &CliContext) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Describes a machine's newest dispute, and all others in which its money is still at stake.
+fn describe_disputes(machine: &v1::Machine, disputes: &[v1::Dispute]) -> Vec<String> {
+    // A question about storage has no challenger, and puts no deposit at stake.
+    let own = disputes.iter().filter(|of| of.challenger.is_some()).filter_map(|dispute| {
+        let roles = [("defender", &dispute.defender), ("challenger", &dispute.challenger)];
+        let is_own =
+            |party: &Option<v1::DisputeParty>| party.iter().any(|of| of.machine == machine.id);
+        roles.into_iter().find(|(_, party)| is_own(party)).map(|(role, _)| (role, dispute))
+    });
+    let shown = own.enumerate().filter(|(position, (_, dispute))| {
+        *position == 0 || dispute.stage != "closed" || dispute.escrow.is_some()
+    });
+    let describe = |(_, (role, dispute)): (usize, (&str, &v1::Dispute))| {
+        format!(
+            "Machine {} is the {role} in dispute {}: {}.",
+            matrixai_client::format::short_id(&machine.id),
+            matrixai_client::format::short_id(&dispute.id),
+            matrixai_views::DisputeView::from(dispute).status_text()
+        )
+    };
+    shown.map(describe).collect()
 }
 
 async fn explain(context: &CliContext, machine: &str) -> Result<()> {

@@ -67,6 +67,9 @@ pub(super) fn tolerance(home: &Path, wanted: Option<u32>) -> Result<u32> {
     }
 }
 
+/// The window in which a buyer can challenge a result, in seconds. It is the default of `cluster init`.
+const DISPUTE_S: u64 = 3_600;
+
 /// Starts the coordinators, and bootstraps their cluster unless they already belong to one.
 pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) -> Result<Quorum> {
     let mut starting = Vec::new();
@@ -106,6 +109,7 @@ pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) 
                 economy: EconomyArgs {
                     emission: Some(EMISSION.to_owned()),
                     halving_epochs: HALVING_EPOCHS,
+                    dispute_s: DISPUTE_S,
                     blocks: BlockPolicyArgs { block_bp: BLOCK_BP, block_epochs: 1 },
                     ..EconomyArgs::default()
                 },

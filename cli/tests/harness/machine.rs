@@ -39,6 +39,11 @@ pub trait Behaviour: Send + Sync + 'static {
         async { None }
     }
 
+    /// Runs before each move in a dispute, and may delay it.
+    fn before_move(&self, _: &Machine, _dispute: &[u8]) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Returns an input of a disputed computation that no coordinator stores.
     fn own_input(&self, _: Input) -> Option<Vec<u8>> {
         None
@@ -102,6 +107,7 @@ impl Machine {
             while let Some(task) = waiting.recv().await {
                 let kind = match task {
                     Task::Dispute(task) => {
+                        behaviour.before_move(self, &task.dispute).await;
                         let behaviour = Arc::clone(&behaviour);
                         Some(self.false_move(*task, move |input| behaviour.own_input(input)).await)
                     }

@@ -29,6 +29,12 @@ use matrixai_protocol::spec::TrainingSpec;
 use matrixai_training::Context;
 use perceptron::Perceptron;
 
+/// The newest version of the game. A version fixes how every claim is divided into steps, which
+/// `tests/versions.rs` pins. Parties that divided a claim differently would convict each other.
+pub(crate) const GAME_VERSION: u32 = 0;
+pub(crate) const UNKNOWN_VERSION: &str =
+    "the game has a newer version than this program: upgrade it";
+
 /// Returns whether a case's claim is true.
 pub(crate) fn holds(
     t: &mut Tracer<'_>,

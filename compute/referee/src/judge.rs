@@ -40,6 +40,9 @@ pub fn judge(
     machine: &mut Computer,
     throttle: &mut dyn Throttle,
 ) -> Result<DisputeFinding, Interruption> {
+    if case.version > claims::GAME_VERSION {
+        return Err(Interruption::Host(claims::UNKNOWN_VERSION.to_owned()));
+    }
     let decode =
         |round: &Pair<Option<Bytes>>| round.each_ref().map(|of| Evidence::decode(of.as_ref()?));
     let decoded: Vec<_> = rounds.iter().map(decode).collect();

@@ -93,6 +93,9 @@ impl Player {
         path: &[u32],
         throttle: &mut dyn Throttle,
     ) -> Result<Move, Interruption> {
+        if self.case.version > claims::GAME_VERSION {
+            return Err(Interruption::Host(claims::UNKNOWN_VERSION.to_owned()));
+        }
         // A player that has restarted first needs the lists of the earlier rounds.
         for round in self.levels.len()..path.len() {
             self.record(&path[..round], throttle)?;

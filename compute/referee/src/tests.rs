@@ -6,6 +6,7 @@ mod large;
 mod models;
 mod objectives;
 mod trainings;
+mod versions;
 
 use crate::{
     Computer, FlippedBit, Input, Inputs, Player, RefereeLimits, TextRules, evidence::Evidence,

@@ -26,9 +26,10 @@ pub enum Flow {
 const LOSSES: [&str; 3] = ["dispute_cost", "pay_returned", "slash"];
 /// The causes of money movements that an account statement shows as earnings of machines, their
 /// owners and the catalog's sellers.
-const EARNINGS: [&str; 8] = [
+const EARNINGS: [&str; 9] = [
     "earn",
     "pay_rent",
+    "pay_restored",
     "pay_training",
     "pay_verification",
     "pool_fee",

@@ -122,7 +122,7 @@ impl ArtifactStore {
             if seen.0.contains_key(manifest) {
                 continue;
             }
-            match self.fetch(*manifest).await {
+            match self.fetch(*manifest, super::evidence::Space::Ordinary).await {
                 Ok(()) | Err(ArtifactError::Unknown(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -285,7 +285,7 @@ impl DiskStore {
             inner.bytes -= received;
             // The file has already been removed from the idle set, so that eviction cannot delete
             // the upload being resumed.
-            if let Err(error) = self.reserve(&mut inner, size) {
+            if let Err(error) = self.reserve(&mut inner, size, self.bytes_max) {
                 if received > 0 {
                     inner.bytes += received;
                     inner.idle.insert(path, received);
@@ -318,10 +318,20 @@ impl DiskStore {
         hash: Hash,
         size: u64,
     ) -> Result<Upload, DiskError> {
+        self.upload_beyond_limit(hash, size, 0)
+    }
+
+    /// Works like [`DiskStore::upload_temporary`], but lets the store exceed its limit by `excess` bytes.
+    pub(super) fn upload_beyond_limit(
+        self: &Arc<Self>,
+        hash: Hash,
+        size: u64,
+        excess: u64,
+    ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
         let path = {
             let mut inner = self.lock();
-            self.reserve(&mut inner, size)?;
+            self.reserve(&mut inner, size, self.bytes_max.saturating_add(excess))?;
             inner.temps += 1;
             self.root.join(PARTIAL).join(format!("{}.{}.{TEMP}", hex::encode(hash), inner.temps))
         };
@@ -465,16 +475,16 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Reserves `need` bytes, evicting idle partial uploads if necessary, least recently modified
+    /// Reserves `need` bytes of `limit`, evicting idle partial uploads if necessary, least recently modified
     /// first.
-    fn reserve(&self, inner: &mut Inner, need: u64) -> Result<(), DiskError> {
-        let excess = (inner.bytes + need).saturating_sub(self.bytes_max);
+    fn reserve(&self, inner: &mut Inner, need: u64, limit: u64) -> Result<(), DiskError> {
+        let excess = (inner.bytes + need).saturating_sub(limit);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {
             let mut oldest: Vec<(SystemTime, PathBuf)> =
                 inner.idle.keys().map(|p| (modified_time(p), p.clone())).collect();
             oldest.sort();
             for (_, path) in oldest {
-                if inner.bytes + need <= self.bytes_max {
+                if inner.bytes + need <= limit {
                     break;
                 }
                 fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
@@ -483,8 +493,8 @@ impl DiskStore {
                     for a new one");
             }
         }
-        if inner.bytes + need > self.bytes_max {
-            let free = self.bytes_max.saturating_sub(inner.bytes);
+        if inner.bytes + need > limit {
+            let free = limit.saturating_sub(inner.bytes);
             return Err(DiskError::Full { path: self.root.clone(), need, free });
         }
         inner.bytes += need;

@@ -1,18 +1,18 @@
 //! Gives this coordinator's own findings access to artifacts as local files.
 
-use super::{ArtifactError, ArtifactStore, disk::Presence};
+use super::{ArtifactError, ArtifactStore, disk::Presence, evidence::Space};
 use matrixai_protocol::Hash;
 use matrixai_state::custody::AccessScope;
 use std::path::PathBuf;
 
 impl ArtifactStore {
     /// Fetches a durable artifact if necessary, and returns its path and size. Returns `None` if a
-    /// majority of the coordinators lacks it.
+    /// majority of the coordinators lacks it. The copy may use the reserve, because a finding needs it.
     pub(crate) async fn local_file(
         &self,
         hash: Hash,
     ) -> Result<Option<(PathBuf, u64)>, ArtifactError> {
-        match self.fetch(hash).await {
+        match self.fetch(hash, Space::Evidence).await {
             Err(ArtifactError::Unknown(_)) => return Ok(None),
             fetched => fetched?,
         }

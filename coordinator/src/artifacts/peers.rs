@@ -2,14 +2,14 @@
 //! the artifact's hash.
 
 use super::quota::Holder;
-use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::DiskError};
+use super::{ArtifactError, ArtifactStore, audiences::Audience, disk::DiskError, evidence::Space};
 use futures::StreamExt as _;
 use matrixai_proto::{
     artifacts::{self as client, Download, DownloadError},
     v1::{self, StatRequest, StoreRequest, peer_client::PeerClient},
 };
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, time::Duration};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, transport::Channel};
@@ -86,7 +86,7 @@ pub(super) async fn store(
     peer: PeerLink,
     hash: Hash,
     size: u64,
-    (audience, holder): (Audience, Option<Holder>),
+    (audience, holder, space): (Audience, Option<Holder>, Space),
 ) -> Result<(), PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
     // An artifact that is public here is public on the peer too, whichever audience the latest
@@ -107,6 +107,7 @@ pub(super) async fn store(
         data: Vec::new(),
         audience,
         holder: holder.map(Holder::to_wire),
+        is_evidence: space == Space::Evidence,
     };
     // A chunk that cannot be read ends the stream early; the peer then sees too few bytes and keeps
     // nothing.
@@ -164,6 +165,7 @@ pub(super) async fn fetch(
     artifacts: &ArtifactStore,
     peer: PeerLink,
     hash: Hash,
+    space: Space,
 ) -> Result<(), PeerError> {
     // The store verifies the hash while it writes the file, so the download need not.
     let mut download =
@@ -177,7 +179,7 @@ pub(super) async fn fetch(
     let (size, wait) = (download.size(), copy_timeout(download.size()));
     let holders: Vec<Holder> =
         stat(artifacts, &peer, hash).await?.holders.iter().filter_map(Holder::from_wire).collect();
-    tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, download))
+    tokio::time::timeout(wait, receive(artifacts, peer.id, (hash, space), first, download))
         .await
         .map_err(|_| PeerError::Timeout)??;
     Ok(artifacts.hold((hash, size), &holders, false).await?)
@@ -196,13 +198,11 @@ pub(super) const fn transfer_time(size: u64) -> Duration {
 async fn receive(
     artifacts: &ArtifactStore,
     peer: u64,
-    hash: Hash,
+    (hash, space): (Hash, Space),
     first: Vec<u8>,
     download: Download,
 ) -> Result<(), PeerError> {
-    let (disk, audiences) = (Arc::clone(&artifacts.disk), parse_audiences(download.audiences())?);
-    let size = download.size();
-    let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
+    let (size, audiences) = (download.size(), parse_audiences(download.audiences())?);
     let rest = futures::stream::try_unfold(download, |mut download| async move {
         match download.next_chunk().await {
             Ok(chunk) => Ok(chunk.map(|chunk| (chunk, download))),
@@ -210,7 +210,7 @@ async fn receive(
         }
     });
     let chunks = futures::stream::once(futures::future::ready(Ok(first))).chain(rest);
-    artifacts.write_upload(upload, chunks, &audiences).await.map_err(|error| match error {
+    artifacts.write_whole((hash, size), space, chunks, &audiences).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
             tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not \
                 match the requested artifact's hash");

@@ -9,7 +9,9 @@
 //! No coordination is needed, and the replicas of an artifact are deleted within hours of each
 //! other.
 
-use super::{ArtifactError, billing, deletion, inventory::Inventory};
+use super::{
+    ArtifactError, billing, deletion, evidence::Space, evidence_report, inventory::Inventory,
+};
 use super::{ArtifactStore, blocking, checkpoints, disk::DiskStore, is_stored};
 use crate::shared::Shared;
 use matrixai_proto::{
@@ -40,6 +42,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
     let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
     tokio::spawn(checkpoints::collect_garbage(shared.clone(), kept_ms));
     tokio::spawn(deletion::run(shared.clone(), kept_ms));
+    tokio::spawn(evidence_report::run(shared.clone()));
     let mut rounds = 0_u64;
     let mut ticks = tokio::time::interval(TICK_INTERVAL);
     loop {
@@ -115,7 +118,7 @@ pub(super) async fn fetch_descriptions(
             .collect::<BTreeSet<_>>())
     });
     for hash in wanted.await? {
-        match store.fetch(hash).await {
+        match store.fetch(hash, Space::Ordinary).await {
             Ok(()) | Err(ArtifactError::Unknown(_)) => {}
             Err(error) => return Err(error),
         }
@@ -269,13 +272,15 @@ fn exclude_bundle(disk: &DiskStore, hash: &Hash, from: &mut BTreeSet<Hash>) {
 }
 
 /// Returns the manifests of the listings that were not withdrawn before `before_ms`, or that an open
-/// job uses.
+/// or disputable job uses.
 fn manifests(state: &State, before_ms: u64) -> BTreeSet<Hash> {
     let recent = state
         .catalog_entries()
         .filter(|row| row.withdrawn_ms.is_none_or(|at_ms| at_ms >= before_ms));
-    let open =
-        state.newest_job_ids().filter(|id| state.array(*id).is_some_and(|row| !row.state.closed()));
+    let open = state
+        .newest_job_ids()
+        .filter(|id| state.listings_of(*id).next().is_some())
+        .filter(|id| state.closed_ms(*id).is_none() || state.is_disputable(*id));
     recent.chain(open.flat_map(|id| state.listings_of(id))).map(|row| row.terms.manifest).collect()
 }
 

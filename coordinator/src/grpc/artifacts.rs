@@ -8,6 +8,7 @@ use crate::{
         ArtifactError, UploadSource,
         audiences::Audience,
         disk::{DiskError, Presence, private_partial_name},
+        evidence::Space,
         hash,
         peers::LOCAL_ONLY,
         quota::{Holder, Reservation},
@@ -29,8 +30,8 @@ use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::{
     Signer, State,
     custody::{AccessScope, Contents},
-    disputes::Player,
-    ids::{DisputeId, JobId, Key},
+    disputes::{Player, Side},
+    ids::{AccountId, DisputeId, JobId, Key},
 };
 use matrixai_transport::Caller;
 use std::{cell::Cell, pin::Pin, time::Duration};
@@ -69,6 +70,13 @@ impl Artifacts for ArtifactsService {
         };
         let sha256 = hash(&header.sha256).map_err(status)?;
         let from = authorise(&self.shared, &header).await?;
+        if let Some(party) = from.party
+            && !self.shared.artifacts().evidence().admit(party, sha256, header.size)
+        {
+            return Err(Status::permission_denied(
+                "a party may store 3 GiB of evidence in one dispute, and 1 GiB in one move",
+            ));
+        }
         let chunks = messages.map(|message| match message.map(|message| message.part) {
             Ok(Some(Part::Data(data))) => Ok(data),
             Ok(Some(Part::Header(_)) | None) => {
@@ -186,6 +194,8 @@ struct Uploader {
     /// Whether the uploader is a machine that works for a training or plays in a dispute.
     is_training: bool,
     signer: Signer,
+    /// The dispute in which the uploader has to move, and its role, if the artifact is its evidence.
+    party: Option<(DisputeId, Side)>,
     /// The readers for whom the artifact is stored.
     audience: Audience,
 }
@@ -200,6 +210,7 @@ impl ArtifactsService {
     ) -> Result<UploadSource, Status> {
         let own_name =
             private_partial_name(sha256, header.claim.as_ref().map_or(&[], |claim| &claim.key));
+        let space = if from.party.is_some() { Space::Evidence } else { Space::Ordinary };
         // An absent artifact has no access list, so it would look public if it arrived during this
         // check.
         if let Presence::Partial(_) = self.shared.artifacts().stat(*sha256).await.map_err(status)? {
@@ -208,6 +219,7 @@ impl ArtifactsService {
                 audience: from.audience,
                 can_read: false,
                 partial_name: own_name,
+                space,
             });
         }
         let state = self.shared.stale_view()?;
@@ -219,7 +231,7 @@ impl ArtifactsService {
         let audience = opened.get().filter(|_| header.renews).map_or(from.audience, Audience::Of);
         // A renewal adds no holder, or it would keep a private artifact after its job is deleted.
         let holder = from.holder.filter(|_| audience == from.audience);
-        Ok(UploadSource { audience, holder, can_read: reads, partial_name: own_name })
+        Ok(UploadSource { audience, holder, can_read: reads, partial_name: own_name, space })
     }
 
     /// Returns the number of bytes received so far of an interrupted private upload by the key that
@@ -279,18 +291,19 @@ pub(super) async fn store(
 ) -> Result<StoreReply, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     let mut messages = request.into_inner();
-    let StoreRequest { claim, sha256, size, data, audience, holder } =
+    let StoreRequest { claim, sha256, size, data, audience, holder, is_evidence } =
         first_message(&mut messages).await?;
     shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
     let sha256 = hash(&sha256).map_err(status)?;
     let audience = Audience::from_wire(&audience.unwrap_or_default())
         .ok_or_else(|| Status::invalid_argument("the artifact's audience is invalid"))?;
+    let space = if is_evidence { Space::Evidence } else { Space::Ordinary };
     shared
         .artifacts()
         .receive(
             sha256,
             size,
-            (audience, holder.as_ref().and_then(Holder::from_wire)),
+            (audience, holder.as_ref().and_then(Holder::from_wire), space),
             store_chunks(data, messages),
         )
         .await
@@ -362,14 +375,14 @@ fn may_store(
     {
         // A full quota must not cost a party its dispute.
         let audience = state.evidence_scope(dispute.job).map_or(Audience::Everybody, Audience::Of);
-        let is_turn =
-            dispute.side_of(Player::Machine(machine)).is_some_and(|side| dispute.is_turn(side));
-        return is_turn.then_some(Uploader {
+        let side = dispute.side_of(Player::Machine(machine)).filter(|of| dispute.is_turn(*of))?;
+        return Some(Uploader {
             holder: None,
             bytes_max: 0,
             is_overdue: false,
             is_training: true,
             signer,
+            party: Some((dispute.id, side)),
             audience,
         });
     }
@@ -413,6 +426,10 @@ fn may_store(
     let of_job = |job: JobId| Some(Holder { account: state.owner_of(job)?, subject: job.0 });
     let of_vault = scope.map(|of| Holder::of_vault(of.owner, of.vault));
     let is_training = matches!(signer, Signer::Machine(machine, _) if state.machine(machine).is_some_and(|row| row.job.is_some()));
+    let party = match (signer, job) {
+        (Signer::Account(buyer), Some(job)) => buyers_turn(state, job, buyer),
+        _ => None,
+    };
     let (holder, allowance) = match signer {
         // Checkpoints and volumes count against the job's owner, wherever the job runs.
         Signer::Machine(machine, _) if !claimed.job.is_empty() => {
@@ -422,6 +439,8 @@ fn may_store(
                 .find(|(attempt, lease)| *attempt == claimed.attempt && lease.machine == machine)?;
             (of_vault.or(of_job(job)), Allowance::Overdraft)
         }
+        // A full quota must not cost a buyer its bond either.
+        Signer::Account(_) if party.is_some() => (None, Allowance::Unlimited),
         Signer::Account(account) => (of_vault.or(Some(Holder::loose(account))), Allowance::Quota),
         // Records and verified results are never refused, because their machine would lose its pay.
         Signer::Machine(machine, owner) => match job.filter(|job| state.works_for(machine, *job)) {
@@ -445,7 +464,15 @@ fn may_store(
         is_overdue: matches!(signer, Signer::Account(account) if job.is_none() && state.storage_bill(account).is_some_and(|of| of.overdue_ms.is_some())),
         is_training,
         signer,
+        party,
         audience: scope.map_or(Audience::Everybody, Audience::Of),
+    })
+}
+
+/// Returns a dispute of a job in which its buyer has to move, and the buyer's role.
+fn buyers_turn(state: &State, job: JobId, buyer: AccountId) -> Option<(DisputeId, Side)> {
+    state.disputes_in(job).find_map(|row| {
+        Some((row.id, row.side_of(Player::Buyer(buyer)).filter(|side| row.is_turn(*side))?))
     })
 }
 

@@ -293,6 +293,14 @@ fn disputes(state: &State, sheet: &mut Replicated) {
         "verdict",
         verdicts,
     );
+    let parties = state.disputes().flat_map(|row| &row.parties);
+    let convicted = parties.filter(|party| party.is_convicted && party.machine().is_some()).count();
+    let help = "Number of times that the referee has proven a machine wrong";
+    sheet.one("matrixai_dispute_convictions", help, convicted as f64);
+    let help = "Number of machines whose pay is in escrow, because they did not move in a dispute";
+    sheet.one("matrixai_dispute_escrows", help, state.escrows().count() as f64);
+    let help = "1 if too few coordinators can store evidence, which stops the clocks of disputes";
+    sheet.one("matrixai_disputes_stalled", help, state.are_disputes_stalled().into());
 }
 
 fn volumes(state: &State, sheet: &mut Replicated) {

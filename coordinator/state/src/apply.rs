@@ -335,6 +335,9 @@ impl State {
                     disputes::hearings::play(self, ctx, player?, &c)
                 }
                 DisputeCommand::Judge(c) => disputes::hearings::judge(self, ctx, node()?, c),
+                DisputeCommand::ReportEvidenceSpace { is_full } => {
+                    disputes::stalls::report(self, ctx, node()?, is_full)
+                }
             }
             .into(),
         })

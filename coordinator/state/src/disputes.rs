@@ -20,13 +20,17 @@
 //! | `standing` | tells whether a party has already lost its pay |
 //! | `funds` | reserves bonds and pays costs |
 //! | `verdicts` | punishes the loser and resumes the job |
+//! | `escrow` | holds what a silent machine has lost, and ends its game at the final deadline |
+//! | `stalls` | stops all clocks while the coordinators cannot store evidence |
 
 pub(crate) mod challenges;
 pub(crate) mod claims;
+pub(crate) mod escrow;
 pub(crate) mod funds;
 pub(crate) mod hearings;
 pub(crate) mod opening;
 pub(crate) mod quorum;
+pub(crate) mod stalls;
 mod standing;
 pub(crate) mod tables;
 pub(crate) mod turns;
@@ -35,6 +39,6 @@ pub(crate) mod views;
 pub(crate) mod vote;
 
 pub use crate::rows::disputes::{
-    DisputeRound, DisputeRow, DisputeStage, Finding, FindingKind, Party, Player, Side, Subject,
-    Verdict,
+    DisputeRound, DisputeRow, DisputeStage, EscrowRow, Finding, FindingKind, Party, Player, Side,
+    Subject, Verdict,
 };

@@ -127,11 +127,13 @@ pub enum Cause {
     Bond,
     /// The loser of a dispute paid for the winner's repeated work.
     DisputeCost,
+    /// Pay that a machine had lost by silence was restored, because its opponent was proven wrong.
+    PayRestored,
 }
 
 impl Cause {
     /// All reasons for which money can move.
-    const ALL: [Cause; 31] = [
+    const ALL: [Cause; 32] = [
         Cause::Faucet,
         Cause::Transfer,
         Cause::Hold,
@@ -163,6 +165,7 @@ impl Cause {
         Cause::Royalty,
         Cause::Bond,
         Cause::DisputeCost,
+        Cause::PayRestored,
     ];
 
     /// Returns the name of this cause of a money movement as it appears in API messages.
@@ -199,6 +202,7 @@ impl Cause {
             Cause::PoolFee => "pool_fee",
             Cause::Bond => "bond",
             Cause::DisputeCost => "dispute_cost",
+            Cause::PayRestored => "pay_restored",
         }
     }
 

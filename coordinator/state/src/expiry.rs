@@ -48,6 +48,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Job(job) => jobs::deadlines::on_due(state, ctx, job),
             Timer::Checks(job) => arrays::verifiers::advance(state, ctx, job),
             Timer::Dispute(dispute) => disputes::hearings::on_due(state, ctx, dispute),
+            Timer::Escrow(dispute) => disputes::escrow::review(state, ctx, dispute),
             Timer::Promotion(node) => nodes::tolerance::on_promotion_due(state, ctx, node),
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),
             Timer::Agreement(agreement) => agreements::ending::on_due(state, ctx, agreement),

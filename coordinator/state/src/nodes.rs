@@ -18,6 +18,7 @@ pub use crate::rows::nodes::{NodeMembership, NodeRow};
 use crate::{
     command::AnnounceRules,
     context::Context,
+    disputes::stalls,
     genesis::{NODES_MAX, TEXT_BYTES_MAX},
     ids::{Key, NodeId},
     outcome::{Detail, Outcome, Refusal},
@@ -167,6 +168,7 @@ pub(crate) fn set_status(
         NodeMembership::Learner => ("node.added", format!("Node {node} is a learner.")),
     };
     ctx.event(kind, subject(node), text);
+    stalls::update(state, ctx);
 }
 
 /// Checks that a node may change to these addresses.

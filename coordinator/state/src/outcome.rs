@@ -429,6 +429,7 @@ refusals! {
     StaleHearing = 302, "stale_hearing", "the dispute does not await this finding";
     CannotDispute(detail) = 303, "cannot_dispute", "this result cannot be challenged";
     BondLimit(detail) = 304, "bond_limit", "the bond exceeds the stated limit";
+    NotSuspended = 305, "not_suspended", "the machine is not suspended for a wrong result";
     CannotTolerate(detail) = 310, "cannot_tolerate", "the cluster could not tolerate a dishonest coordinator";
     // Refusals 320–329 concern stored data.
     BadVolume(detail) = 320, "bad_volume", "the volume or its use is not valid";

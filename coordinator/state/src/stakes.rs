@@ -18,6 +18,7 @@ pub use crate::rows::machines::StakeRow;
 use crate::{
     agreements::periods,
     context::Context,
+    disputes::stalls,
     ids::{AccountId, MachineId},
     invariants::ensure,
     ledger::stakes as ledger,
@@ -77,7 +78,8 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     if !state.stakes.rows.get(&machine).is_some_and(due) {
         return;
     }
-    if state.is_deposit_frozen(machine)
+    if (state.is_deposit_frozen(machine)
+        || stalls::has_shortened(state, periods::dispute_ms(state)))
         && let Some(row) = state.stakes.rows.get_mut(&machine)
     {
         let due_ms = ctx.now_ms.saturating_add(FROZEN_RECHECK_MS);

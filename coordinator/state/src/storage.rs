@@ -14,7 +14,7 @@ use crate::{
     arrays::verification,
     command::storage::StorageCommand,
     context::Context,
-    disputes::funds,
+    disputes::{funds, stalls, views},
     ids::{AccountId, Hash, JobId, MachineId, NodeId},
     outcome::{Outcome, Refusal},
     rows::jobs::JobState,
@@ -106,12 +106,12 @@ impl State {
     /// Returns whether a closed job's results can still be checked or disputed.
     pub fn is_disputable(&self, job: JobId) -> bool {
         let is_recent =
-            |closed_ms: u64| self.now_ms().saturating_sub(closed_ms) <= periods::dispute_ms(self);
+            |closed_ms: u64| stalls::running_ms(self, closed_ms) <= periods::dispute_ms(self);
         let has_locked_pay = |machine| {
             funds::rentals(self, job, machine)
                 .any(|of| of.closed.is_none() || !of.locked_at(self.now_ms()).is_zero())
         };
-        self.disputes.pending_in(job).next().is_some()
+        views::needs_inputs(self, job)
             || verification::is_pending(self, job)
             || self.provers(job).any(|(machine, _)| has_locked_pay(machine))
             || self.jobs.get(&job).is_some_and(|row| {

@@ -6,6 +6,7 @@ mod answers;
 mod challenges;
 mod programs;
 mod rounds;
+mod silence;
 
 use crate::{
     common::{World, language::command_of},

@@ -96,6 +96,8 @@ const COMMANDS: &[&str] = &[
     "dispute job=j by=rig1",
     "play dispute=d round=2",
     "judge dispute=d hearing=3 finding=narrowed index=7 last=yes wrong=both",
+    "dispute job=j vindicated=d",
+    "evidence_space full=yes",
     "create_pool admit=cores>=2",
     "update_pool price=2MAI fee=0 admit=false",
     "join machine=m1",
@@ -137,6 +139,7 @@ const ACTIONS: &[&str] = &[
     "disagreement policy=wrong_lose",
     "blocks bp=5000 epochs=75",
     "outage seconds=7200",
+    "pardon machine=m1",
     "storage_price amount=5MAI",
 ];
 

@@ -37,6 +37,21 @@ pub struct DisputeView {
     pub decided_ms: Option<u64>,
     /// Sentences that explain the claims, the recomputed step and the consequences.
     pub explanation: Vec<String>,
+    /// The money that a machine has lost by silence, while that may still return.
+    pub escrow: Option<DisputeEscrowView>,
+}
+
+/// The forfeited pay and the cost of a machine that has run out of time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct DisputeEscrowView {
+    /// The silent machine.
+    pub machine: String,
+    /// The amount in escrow.
+    pub amount: String,
+    /// The game's final deadline or, if the opponent is convicted, the time at which the amount returns.
+    pub due_ms: u64,
+    /// Whether the opponent has been convicted.
+    pub vindicated: bool,
 }
 
 /// The defender or the challenger of a dispute.
@@ -89,7 +104,14 @@ pub struct DisputeFindingView {
 impl DisputeView {
     /// Returns the verdict in words, or the stage if there is no verdict yet.
     pub fn status_text(&self) -> &str {
+        let is_convicted = |party: &Option<DisputePartyView>| party.iter().any(|of| of.convicted);
+        let (defender, challenger) = (is_convicted(&self.defender), is_convicted(&self.challenger));
+        let has_game = self.challenger.is_some() && !self.rounds.is_empty();
         match (self.verdict.as_str(), self.stage.as_str()) {
+            ("defender_lost", _) if challenger && !defender => "the challenger lost in the end",
+            ("challenger_lost", _) if defender && !challenger => "the defender lost in the end",
+            ("defender_lost", _) if has_game && !defender => "the defender ran out of time",
+            ("challenger_lost", _) if has_game && !challenger => "the challenger ran out of time",
             ("defender_lost", _) => "the defender lost",
             ("challenger_lost", _) => "the challenger lost",
             ("both_lost", _) => "both parties lost",
@@ -120,6 +142,12 @@ impl From<&v1::Dispute> for DisputeView {
             opened_ms: dispute.opened_ms,
             decided_ms: known_time(dispute.decided_ms),
             explanation: dispute.explanation.clone(),
+            escrow: dispute.escrow.as_ref().map(|escrow| DisputeEscrowView {
+                machine: hex::encode(&escrow.machine),
+                amount: mai(&escrow.amount),
+                due_ms: escrow.due_ms,
+                vindicated: escrow.vindicated,
+            }),
         }
     }
 }

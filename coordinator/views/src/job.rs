@@ -342,6 +342,7 @@ fn share(share: &v1::Share) -> Value {
         "paid": mai(&share.paid),
         "paid_verification": mai(&share.paid_verification),
         "standing": share.standing,
+        "forfeiture": Some(&share.forfeiture).filter(|reason| !reason.is_empty()),
         "tasks_per_round": share.tasks_per_round,
         "speed_per_round": share.speed_per_round,
     })

@@ -29,7 +29,9 @@ mod workspace;
 pub use account::account;
 pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{age, list, mai, sorted, steps_before, ut};
-pub use disputes::{DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView};
+pub use disputes::{
+    DisputeEscrowView, DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView,
+};
 pub use inference::ModelJob;
 pub use job::{
     accuracy, array, diverged_at_step, early_end_text, fraction, job, loss, round, rounds_wanted,

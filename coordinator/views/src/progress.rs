@@ -157,7 +157,11 @@ fn member(job: &v1::Job, share: &v1::Share, live: Option<&v1::TrainingProgress>)
         "active" if is_verifying => "verifying",
         "active" if has_work => "training",
         "active" => "waiting",
-        "guilty" => "convicted",
+        "guilty" => match share.forfeiture.as_str() {
+            "silent" | "vindicated" => "silent",
+            "outvoted" => "outvoted",
+            _ => "convicted",
+        },
         standing => standing,
     };
     MemberProgress {

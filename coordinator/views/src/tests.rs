@@ -40,7 +40,8 @@ const TRAINING: &str = "rounds_done rounds_wanted tasks_done virtual_workers ste
      shares.speed_now shares.micro_ut shares.ut shares.cpu_us shares.cpu_s shares.tasks \
      shares.share_e6 shares.share shares.price_per_hour shares.billed_ms shares.billed_s \
      shares.paid shares.paid_verification shares.standing shares.tasks_per_round \
-     shares.speed_per_round escrow escrow.held escrow.paid escrow.fees escrow.refunded rounds \
+     shares.speed_per_round shares.forfeiture \
+     escrow escrow.held escrow.paid escrow.fees escrow.refunded rounds \
      rounds.round rounds.watch_correct rounds.watch_total rounds.weights rounds.momentum \
      rounds.closed_ms rounds.leaf rounds.deltas rounds.machine_keys accuracy \
      accuracy.first_correct accuracy.first accuracy.last_correct accuracy.last accuracy.total \

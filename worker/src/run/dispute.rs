@@ -3,11 +3,13 @@
 //! A move is never given up: the task is repeated until the ledger withdraws it.
 
 use super::{
+    checked_files::CheckedFiles,
     failure::Failure,
     job::{ALL_E6, Job, hash},
     language, models,
+    players::CheckedPlayer,
 };
-use crate::agent::Dispute;
+use crate::{agent::Dispute, disputes};
 use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
 use matrixai_referee::{Computer, Inputs, Interruption, Player, TextRules};
 use std::time::Duration;
@@ -18,6 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(4);
 pub(super) async fn run(job: &Job, task: &Dispute) -> Result<(), Failure> {
     let (dispute, round) = (hex::encode(task.id), task.path.len());
     tracing::warn!(dispute, round, "moving in a dispute, which `matrixai dispute show` explains");
+    disputes::log_verdict(&job.env.coordinators, &job.env.followed_disputes, task.id);
     let played = play(job, task).await;
     if let Some(failure) = played.as_ref().err().filter(|of| !matches!(of, Failure::Stopped)) {
         tracing::warn!(dispute, round, ?failure, "the move has failed, and will be tried again");
@@ -27,18 +30,22 @@ pub(super) async fn run(job: &Job, task: &Dispute) -> Result<(), Failure> {
 }
 
 async fn play(job: &Job, task: &Dispute) -> Result<(), Failure> {
-    let mut player = match job.env.players.take(task.id) {
+    // A player's threads keep the priority with which they were started.
+    let is_paused = job.env.compute.is_paused();
+    let mut player = match job.env.players.take(task.id).filter(|of| of.is_paused == is_paused) {
         Some(player) => player,
-        None => new_player(job, task).await?,
+        None => new_player(job, task, is_paused).await?,
     };
     // A lease can hold all cores until the verdict, so the move must not wait for them.
     let (permit, path) = (job.env.compute.alongside_exclusive(), task.path.clone());
-    let moving = permit.run(&job.cancel, move |pacer| Some((player.play(&path, pacer), player)));
+    let moving =
+        permit.run(&job.cancel, move |pacer| Some((player.player.play(&path, pacer), player)));
     let ((played, player), _) = moving.await?;
     let played = played.map_err(|interruption| match interruption {
         Interruption::Stopped => Failure::Stopped,
         Interruption::MissingInput | Interruption::Host(_) => Failure::internal(interruption),
     })?;
+    player.files.check().await?;
     job.env.players.keep(task.id, player, job.tenant.clone());
     // Evidence is stored in the dispute's name, because it can contain the weights of a listed model.
     let (evidence, bytes) = hash(played.evidence).await;
@@ -56,23 +63,28 @@ async fn play(job: &Job, task: &Dispute) -> Result<(), Failure> {
     job.report(0, Kind::PlayDispute(report), None, ALL_E6).await
 }
 
-async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
+async fn new_player(job: &Job, task: &Dispute, is_paused: bool) -> Result<CheckedPlayer, Failure> {
     let case = task.case();
-    let inputs: Box<dyn Inputs> = match (&task.training, &case.claim) {
+    let (files, inputs): (Vec<_>, Box<dyn Inputs>) = match (&task.training, &case.claim) {
         (Some(context), Some(claim)) => {
-            Box::new(language::disputed::inputs(job, context, claim).await?)
+            let inputs = language::disputed::inputs(job, context, claim).await?;
+            (inputs.files(), Box::new(inputs))
         }
         (None, Some(Claim::Answer(claim))) => {
-            Box::new(models::disputed::inputs(job, task, claim).await?)
+            let inputs = models::disputed::inputs(job, task, claim).await?;
+            (inputs.values().cloned().collect(), Box::new(inputs))
         }
         _ => return Err(Failure::bad_data("the dispute has no claim that this worker can play")),
     };
-    let mut machine = Computer::new(
-        job.env.compute.concurrency() as usize,
-        TextRules::Process(crate::own_program::PATH.into()),
-    );
-    machine.device = job.env.devices.for_models();
-    let mut player = Player::new(case, inputs, machine);
-    player.mask = job.mask().clone();
-    Ok(player)
+    let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
+    let mask = job.mask().clone();
+    let build = job.env.compute.alongside_exclusive().run(&job.cancel, move |_| {
+        let mut machine =
+            Computer::new(threads, TextRules::Process(crate::own_program::PATH.into()));
+        machine.device = device;
+        let mut player = Player::new(case, inputs, machine);
+        player.mask = mask;
+        Some(CheckedPlayer { player, files: CheckedFiles::new(files), is_paused })
+    });
+    Ok(build.await?.0)
 }

@@ -20,6 +20,8 @@ pub(super) enum Failure {
     LostInput(ArtifactError),
     /// An error that is this machine's fault.
     Internal(String),
+    /// A cached file has changed since it was verified, so the results that used it are discarded.
+    DamagedFile,
     /// This machine could not store a job's bundle, or start its container or launcher, before any
     /// code of the job had run here.
     CannotStart(String),

@@ -82,6 +82,8 @@ pub(crate) struct RunnerEnv {
     pub(crate) trainings: Arc<TrainingStore>,
     /// The players that wait for the next round of their disputes.
     pub(crate) players: Arc<IdlePlayers>,
+    /// The disputes whose verdicts will be logged.
+    pub(crate) followed_disputes: Arc<crate::disputes::Followed>,
     /// The stored row digests behind the results of recent benchmark (drilling) work units.
     pub(crate) rows: Arc<RowCache>,
     /// The share of idle time spent on the machine's own work units, and the earliest time at which

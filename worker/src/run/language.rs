@@ -179,6 +179,7 @@ async fn reduced(trainer: &ModelHandle<'_>, task: &Reduce) -> Result<Reduced, Fa
             .ok()
     });
     let (reading, excerpt) = read.await?;
+    trainer.files().check().await?;
     Ok(Reduced { weights, momentum, reading, excerpt })
 }
 

@@ -9,7 +9,7 @@ pub(super) mod files;
 pub(super) mod meter;
 pub(super) mod runner;
 
-use super::{failure::Failure, job::Job, listings::OpenListing};
+use super::{checked_files::CheckedFiles, failure::Failure, job::Job, listings::OpenListing};
 use crate::{agent::Array, artifacts::blocking, keyed_locks::KeyedLocks};
 use matrixai_answers::{ModelError, ModelFiles, PinnedModel, Processor};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool};
@@ -178,10 +178,13 @@ async fn load(
                 "its weights are not those of its training job".to_owned(),
             ));
         }
+        let checked = CheckedFiles::new(files::weights_in_use(&files, &model, &layers));
         let thread_pool = ThreadPool::new(InstructionSet::fastest(), threads);
         Processor::load(&model, files, layers, (&device, thread_pool, ram_bytes), batch as usize)
+            .map(|processor| (processor, checked))
     });
-    Ok(ModelRunner::start(loaded.await.map_err(failure)?, job.env.compute.clone()))
+    let (processor, checked) = loaded.await.map_err(failure)?;
+    Ok(ModelRunner::start(processor, checked, job.env.compute.clone()))
 }
 
 /// Checks that a buyer's bundle has the listed model, and declares no unpaid tokens. Returns whether

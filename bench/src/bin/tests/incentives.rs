@@ -5,7 +5,7 @@ use matrixai_bench::incentives::{
     Strategy,
     catalog::{CatalogStrategy, ROYALTY},
     cost,
-    disputes::{DisputeIncentives, DisputeStrategy, Loss, Work},
+    disputes::{DisputeIncentives, DisputeStrategy, Loss, Mishap, Work},
     inference::InferenceStrategy,
     pools::{PRICE, PoolStrategy},
     steps::StepIncentives,
@@ -67,6 +67,11 @@ fn extra_accounts_take_no_deposit_and_no_pay() {
         assert!(tally.owed > 0 && tally.disputes > 0, "{work:?}: {tally:?}");
         assert_eq!(tally.loss, Loss::default(), "{work:?}: {tally:?}");
         assert!(tally.best_gain <= Some(0), "{work:?}: {tally:?}");
+    }
+    for mishap in Mishap::ALL {
+        let tally = &results.by_mishap[&mishap];
+        assert!(tally.disputes > 0 && tally.loss == Loss::default(), "{mishap:?}: {tally:?}");
+        assert_eq!(tally.restored > 0, mishap == Mishap::Outage, "{mishap:?}: {tally:?}");
     }
     let alone = &results.by_strategy[&DisputeStrategy::ForgesAlone];
     assert_eq!(alone.convicted_forgers, Work::ALL.len() as u64, "{alone:?}");

@@ -74,6 +74,11 @@ impl Accounts {
         self.changes.get(&account).and_then(|changes| changes.get(&cause)).copied().unwrap_or(0)
     }
 
+    /// Returns the pay that has returned to an account from escrow.
+    pub(super) fn restored(&self, account: AccountId) -> u128 {
+        self.by_cause(account, Cause::PayRestored).unsigned_abs()
+    }
+
     /// Returns the price of a machine's work for a job.
     pub(super) fn owed(
         &self,

@@ -6,7 +6,7 @@ use crate::sim::{
     verified::Cheat,
 };
 
-/// A way in which a party might try to profit from disputes. In all but the last three, the party is
+/// A way in which a party might try to profit from disputes. In all but the last six, the party is
 /// the buyer, and each of its further accounts owns a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DisputeStrategy {
@@ -41,11 +41,18 @@ pub enum DisputeStrategy {
     LosesToAccomplice,
     /// A provider forges its work, and an accomplice challenges it and loses on purpose.
     ShieldsForger,
+    /// A provider forges its work, and concedes the game against an honest verifier.
+    Concedes,
+    /// A provider forges its work, and never moves against an honest verifier.
+    Outwaits,
+    /// A provider forges its work and moves only after it has lost by silence. An accomplice then loses
+    /// on purpose, so that the pay returns from escrow.
+    FeignsSilence,
 }
 
 impl DisputeStrategy {
     /// All strategies.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 18] = [
         Self::Dissents,
         Self::Colludes,
         Self::Stalls,
@@ -61,11 +68,19 @@ impl DisputeStrategy {
         Self::ForgesAlone,
         Self::LosesToAccomplice,
         Self::ShieldsForger,
+        Self::Concedes,
+        Self::Outwaits,
+        Self::FeignsSilence,
     ];
 
     /// Returns whether the buyer belongs to the dishonest party.
     pub fn is_buyers(self) -> bool {
         self < Self::ForgesAlone
+    }
+
+    /// Returns whether the party is a provider with a single machine.
+    pub(super) fn is_alone(self) -> bool {
+        matches!(self, Self::ForgesAlone | Self::Concedes | Self::Outwaits)
     }
 
     /// Returns the strategy of one of the party's machines.
@@ -77,6 +92,7 @@ impl DisputeStrategy {
     pub(super) fn behaviour(self, position: usize) -> Misbehaviour {
         let honest = Misbehaviour::none();
         let dissents = Misbehaviour { lies_about_replays: true, ..honest };
+        let forges = Misbehaviour { lies_about_deltas: true, ..honest };
         let concedes = Misbehaviour { evidence: Evidence::Conceding, ..honest };
         match (self, position) {
             (Self::Dissents | Self::Stalls, _) | (Self::LosesToAccomplice, 1) => dissents,
@@ -94,10 +110,10 @@ impl DisputeStrategy {
             (Self::Sabotages, _) => {
                 Misbehaviour { lies_about_deltas: true, colludes: true, ..dissents }
             }
-            (Self::ForgesAlone, _) | (Self::ShieldsForger, 0) => {
-                Misbehaviour { lies_about_deltas: true, ..honest }
-            }
-            (Self::LosesToAccomplice | Self::ShieldsForger, _) => concedes,
+            (Self::ForgesAlone, _) | (Self::ShieldsForger | Self::FeignsSilence, 0) => forges,
+            (Self::Concedes, _) => Misbehaviour { evidence: Evidence::Conceding, ..forges },
+            (Self::Outwaits, _) => Misbehaviour { ignores_disputes: true, ..forges },
+            (Self::LosesToAccomplice | Self::ShieldsForger | Self::FeignsSilence, _) => concedes,
             (Self::Mixes | Self::ChallengesFrivolously, _) => honest,
         }
     }
@@ -105,7 +121,8 @@ impl DisputeStrategy {
     /// Returns the way in which the party's lying machines cheat in inference jobs and WASI programs.
     pub(super) fn cheat(self) -> Cheat {
         match self {
-            Self::Sabotages | Self::ForgesAlone | Self::ShieldsForger => Cheat::AllResults,
+            Self::Sabotages | Self::ShieldsForger | Self::FeignsSilence => Cheat::AllResults,
+            _ if self.is_alone() => Cheat::AllResults,
             _ => Cheat::FalseChecks,
         }
     }

@@ -4,6 +4,7 @@
 use super::{
     accounts::{self, Accounts, Loss},
     market::{self, HONEST, MACHINES, Market, PRICE, PRICE_LIMIT, Work},
+    mishaps::{Course, Mishap},
     strategies::DisputeStrategy,
 };
 use crate::sim::{
@@ -18,8 +19,8 @@ use matrixai_coordinator::wire_assignment;
 use matrixai_proto::v1::{self, admin_action::Kind as Action, command::Kind, open_dispute::Claim};
 use matrixai_state::{
     Assignment, Effect, Outcome, Task,
-    disputes::{Player, Side},
-    ids::{JobId, Key, MachineId},
+    disputes::{DisputeRow, Player, Side},
+    ids::{DisputeId, JobId, Key, MachineId},
 };
 use matrixai_worker::convert;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,8 @@ const REPORT_MS: u64 = 1_000;
 const PAUSE_MS: u64 = 60_000;
 /// The maximum number of log entries that a job may take.
 const ENTRIES_MAX: u32 = 20_000;
+/// The time that passes at once while only the final deadlines of games are left, in ms.
+const SKIPPED_MS: u64 = 31 * 86_400_000;
 
 /// The results of one job.
 #[derive(Debug)]
@@ -42,6 +45,14 @@ pub(super) struct TrialResult {
     pub(super) gain: i128,
     pub(super) forgers: u64,
     pub(super) convicted_forgers: u64,
+    /// Whether a machine of the party has had to play a game to its end. A game in a step-synchronous
+    /// job cannot continue after a verdict by silence, so silence there costs only the job's pay.
+    pub(super) has_played: bool,
+    pub(super) mishap: Option<Mishap>,
+    /// The number of all machines' deposits that are frozen after the final deadlines.
+    pub(super) frozen: u64,
+    /// The pay that was restored to the honest machine after a verdict by silence.
+    pub(super) restored: u128,
     pub(super) error: Option<String>,
     pub(super) events: Vec<String>,
 }
@@ -79,6 +90,9 @@ struct Trial<'a> {
     /// The machines whose assignments may have changed.
     notified: BTreeSet<MachineId>,
     buyer_stage: BuyerStage,
+    course: Course,
+    /// The disputes whose results the buyer has challenged again.
+    reopened: BTreeSet<DisputeId>,
     aggregator: Aggregator,
     accounts: Accounts,
     events: Vec<String>,
@@ -99,6 +113,11 @@ pub(super) fn run(
     trial.result(error)
 }
 
+fn challenge(job: JobId, claim: Claim) -> Kind {
+    let (job, bond_limit) = (job.0.into(), (1_000 * PRICE).to_string());
+    Kind::OpenDispute(Box::new(v1::OpenDispute { job, claim: Some(claim), bond_limit }))
+}
+
 /// Draws the party's machines, and the number of them that the job rents.
 fn draw_party(rng: &mut Rng, strategy: DisputeStrategy) -> (Vec<usize>, usize) {
     let mut machines: Vec<usize> = (0..MACHINES).filter(|machine| *machine != HONEST).collect();
@@ -107,7 +126,7 @@ fn draw_party(rng: &mut Rng, strategy: DisputeStrategy) -> (Vec<usize>, usize) {
     }
     if !strategy.is_buyers() {
         machines.retain(|machine| market::plays(*machine));
-        machines.truncate(if strategy == DisputeStrategy::ForgesAlone { 1 } else { 2 });
+        machines.truncate(if strategy.is_alone() { 1 } else { 2 });
         let rented = machines.len();
         return (machines, rented);
     }
@@ -175,8 +194,13 @@ impl<'a> Trial<'a> {
         let leads =
             !strategy.is_buyers() || strategy == DisputeStrategy::Sabotages && rng.one_in(2);
         let fastest = market.machines[if leads { party[0] } else { HONEST }].id;
+        // Three in four of the dishonest buyers' jobs have a mishap.
+        let mishap =
+            Mishap::ALL.get(rng.below(4) as usize).copied().filter(|_| strategy.is_buyers());
         Self {
             market,
+            course: Course::new(mishap),
+            reopened: BTreeSet::new(),
             work,
             strategy,
             job,
@@ -196,6 +220,15 @@ impl<'a> Trial<'a> {
         let mut quiet_entries = 0;
         for _ in 0..ENTRIES_MAX {
             quiet_entries = if self.observe() { 0 } else { quiet_entries };
+            let (job, honest) =
+                ((self.job, self.market.buyer_key), self.market.machines[HONEST].id);
+            let mishap = self.course.commands(&self.market.network, job, honest);
+            if !mishap.is_empty() {
+                self.send(mishap);
+                self.notified.extend(self.workers.keys());
+                quiet_entries = 0;
+                continue;
+            }
             let mut commands = self.reports();
             commands
                 .extend(self.buyer_commands().into_iter().map(|of| (self.market.buyer_key, of)));
@@ -207,7 +240,22 @@ impl<'a> Trial<'a> {
                 self.send(commands);
                 quiet_entries = 0;
             } else if self.has_ended() {
-                return Ok(());
+                let network = &mut self.market.network;
+                let state = &network.state;
+                if state.escrows().next().is_none() {
+                    return Ok(());
+                }
+                // The clock of a former winner runs only in short steps.
+                let is_running = |row: &DisputeRow| {
+                    let has_clock = |side| row.party(side).is_some_and(|party| !party.is_silent);
+                    Side::BOTH.into_iter().any(|side| row.is_turn(side) && has_clock(side))
+                };
+                let is_due_soon = state.disputes().any(is_running)
+                    || state.escrows().any(|(_, escrow)| {
+                        escrow.vindicated_ms.is_some() && state.escrow_left_ms(escrow) > 0
+                    });
+                network.now_ms += if is_due_soon { PAUSE_MS } else { SKIPPED_MS };
+                network.apply(Vec::new());
             } else {
                 // Samples and elections wait for the beacon, whose rounds are slow to compute.
                 quiet_entries += 1;
@@ -306,14 +354,21 @@ impl<'a> Trial<'a> {
         let network = &self.market.network;
         let Some(worker) = self.workers.get_mut(&machine) else { return Vec::new() };
         let mut assignments = network.state.assignments(machine);
+        let is_honest = worker.number == HONEST;
+        let feigns =
+            self.strategy == DisputeStrategy::FeignsSilence && worker.behaviour.lies_about_deltas;
+        assignments.retain(|assignment| self.course.allows(is_honest, &assignment.task));
         assignments.retain(|assignment| match assignment.task {
             Task::Block(_) | Task::Show { .. } => false,
             // A host serves until the buyer stops its job.
             Task::Array { .. } => self.work != Work::ServedInference,
-            // A party that has lost by silence does not try to release its deposit.
             Task::Dispute { dispute, .. } => network.state.dispute(dispute).is_some_and(|row| {
                 let mut own = row.parties.iter().filter(|party| party.machine() == Some(machine));
-                own.any(|of| !of.is_silent && (!worker.stalls || of.clock_ms <= 2 * PAUSE_MS))
+                // A liar that has lost by silence would be convicted, so it does not finish the game.
+                own.any(|of| match of.is_silent {
+                    true => is_honest || feigns,
+                    false => !feigns && (!worker.stalls || of.clock_ms <= 2 * PAUSE_MS),
+                })
             }),
             _ => true,
         });
@@ -341,13 +396,26 @@ impl<'a> Trial<'a> {
 
     fn buyer_commands(&mut self) -> Vec<Kind> {
         let (state, job) = (&self.market.network.state, self.job);
-        if self.is_undecided() {
-            let turns = state.disputes_in(job).filter(|row| {
-                row.is_turn(Side::Challenger) && row.side_of(Player::Buyer(row.buyer)).is_some()
-            });
-            return turns
-                .map(|row| referee::play(row.id.0, row.rounds.len() - 1, Evidence::Consistent))
-                .collect();
+        // An honest buyer challenges a forged result before its pay returns.
+        let returning = state.escrows().filter(|(_, of)| of.vindicated_ms.is_some());
+        let mut forged =
+            returning.filter(|(_, of)| self.workers[&of.machine].behaviour.lies_about_deltas);
+        if let Some((id, _)) = forged.find(|(id, _)| !self.reopened.contains(id))
+            && !self.strategy.is_buyers()
+        {
+            self.reopened.insert(id);
+            return vec![challenge(job, Claim::Vindicated(id.0.into()))];
+        }
+        let turns = state.disputes_in(job).filter(|row| {
+            row.is_turn(Side::Challenger)
+                && row.side_of(Player::Buyer(row.buyer)).is_some()
+                && self.course.allows_moves()
+        });
+        let moves: Vec<Kind> = turns
+            .map(|row| referee::play(row.id.0, row.rounds.len() - 1, Evidence::Consistent))
+            .collect();
+        if !moves.is_empty() || self.is_undecided() {
+            return moves;
         }
         let is_serving = self.work == Work::ServedInference;
         match self.buyer_stage {
@@ -367,15 +435,7 @@ impl<'a> Trial<'a> {
                 self.buyer_stage = BuyerStage::Waits;
                 let is_frivolous = self.strategy == DisputeStrategy::ChallengesFrivolously;
                 let claims = if is_frivolous { self.honest_results() } else { Vec::new() };
-                let challenge = |claim| {
-                    let (job, bond_limit) = (job.0.into(), (1_000 * PRICE).to_string());
-                    Kind::OpenDispute(Box::new(v1::OpenDispute {
-                        job,
-                        claim: Some(claim),
-                        bond_limit,
-                    }))
-                };
-                claims.into_iter().map(challenge).collect()
+                claims.into_iter().map(|claim| challenge(job, claim)).collect()
             }
             // An array job whose rentals have ended would wait for other machines forever.
             BuyerStage::Challenges | BuyerStage::Waits => {
@@ -430,6 +490,7 @@ impl<'a> Trial<'a> {
         let mut rentals = self.market.network.state.agreements();
         self.buyer_stage == BuyerStage::Waits
             && self.is_closed()
+            && !self.course.is_active()
             && !self.is_undecided()
             && rentals.all(|row| row.closed.is_some() && row.locked.is_zero())
     }
@@ -462,6 +523,16 @@ impl<'a> Trial<'a> {
         });
         let (disputes, loss) =
             (played.count() as u64, self.accounts.loss(state, self.job, honest, owed));
+        let mishap = self.course.occurred();
+        let is_preventable = mishap == Some(Mishap::Outage);
+        let loss =
+            if is_preventable { Loss { deposit: loss.deposit, ..Loss::default() } } else { loss };
+        let has_played = state.disputes_in(self.job).any(|row| {
+            let is_own = |machine: MachineId| party().any(|(of, _)| *of == machine);
+            !row.is_about_storage() && !row.rounds.is_empty() && row.machines().any(is_own)
+        }) && self.work != Work::LanguageSteps;
+        let frozen = self.workers.keys().filter(|of| state.is_deposit_frozen(**of)).count() as u64;
+        let restored = self.accounts.restored(honest.owner);
         let mut events = self.events;
         events.push(format!("The honest machine is {}.", honest.id));
         let old = party().filter(|(_, worker)| !market::plays(worker.number));
@@ -473,7 +544,12 @@ impl<'a> Trial<'a> {
             discarded: state
                 .job(self.job)
                 .map_or(0, |row| accounts::discarded(row, &self.aggregator, honest.id)),
-            gain,
+            // A buyer keeps the pay of a machine that has lost by its own outage.
+            gain: if is_preventable { gain.min(0) } else { gain },
+            has_played,
+            mishap,
+            frozen,
+            restored,
             forgers: convictions.len() as u64,
             convicted_forgers: convictions.iter().filter(|is_convicted| **is_convicted).count()
                 as u64,

@@ -33,6 +33,9 @@ impl TrainingEvent {
             match (earlier.map(|earlier| earlier.standing.as_str()), share.standing.as_str()) {
                 _ if !std::ptr::eq(latest, share) => None,
                 (Some(earlier), now) if earlier == now => None,
+                (_, "guilty") if ["silent", "vindicated"].contains(&share.forfeiture.as_str()) => {
+                    Some(Self::MachineLost(machine))
+                }
                 (_, "guilty") => Some(Self::MachineConvicted(machine)),
                 (Some("active") | None, "lost" | "left") => Some(Self::MachineLost(machine)),
                 (_, "active") if !before.shares.is_empty() => Some(Self::MachineRecruited(machine)),

@@ -1,6 +1,10 @@
-//! `dispute open`, which looks for a wrong result in a directory and challenges it.
+//! `dispute open`, which looks for a wrong result in a directory and challenges it, and `dispute reopen`,
+//! which challenges the result of an earlier dispute.
 
-use super::{describe, play::play};
+use super::{
+    describe,
+    play::{is_claim_false, play},
+};
 use crate::{
     args::OpenDisputeArgs,
     commands::{CliContext, infer::open_source, ssh::termination_signal},
@@ -21,9 +25,12 @@ use matrixai_infer::{
     BatchChallenge, Recomputation, find_wrong_answer, is_batch_directory,
     is_staged_training_directory,
 };
+use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::sha256;
 use matrixai_views::DisputeView;
 use serde_json::json;
+use std::path::PathBuf;
 
 pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<()> {
     let (bond_limit, signer, client) =
@@ -75,13 +82,67 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
             "Keep this command running until the verdict, or run it again soon: a party that stops playing loses its bond.",
         );
     }
+    play_to_verdict(context, (&client, &signer), (&id, challenge), args.until_closed).await
+}
+
+/// Challenges the result that a machine defended in a dispute which it has lost by silence.
+pub(super) async fn reopen(
+    context: &CliContext,
+    dispute: &str,
+    files: &[PathBuf],
+    max_bond: &str,
+) -> Result<()> {
+    let (bond_limit, signer, client) =
+        (parse_mai(max_bond)?, context.signer()?, context.client().await?);
+    let earlier = client.dispute(dispute).await?;
+    let request = v1::ListDisputesRequest { job: earlier.job.clone(), ..Default::default() };
+    let running = client.disputes(request).await?.into_iter().find(|of| {
+        let is_buyers = of.challenger.as_ref().is_some_and(|party| party.machine.is_empty());
+        is_buyers && of.verdict.is_empty() && of.case == earlier.case
+    });
+    if running.is_none() && earlier.escrow.as_ref().is_none_or(|escrow| !escrow.vindicated) {
+        let text = "no pay of this dispute is about to return, so it needs no new challenge";
+        return Err(Error::refused(text).named("cannot_dispute"));
+    }
+    let map = |path: &PathBuf| {
+        let file = WeightFile::map(path)
+            .map_err(|error| Error::usage(format!("cannot read {}: {error}", path.display())))?;
+        Ok((sha256(&[file.bytes()]), file))
+    };
+    let challenge = Challenge {
+        job: earlier.job.as_slice().try_into().unwrap_or_default(),
+        result: v1::open_dispute::Claim::Vindicated(earlier.id.clone()),
+        inputs: files.iter().map(map).collect::<Result<_>>()?,
+        uploads: Vec::new(),
+    };
+    let id = match running {
+        Some(running) => running.id,
+        None if is_claim_false(&client, &earlier, &challenge).await? => {
+            submit((&client, &signer), &challenge, bond_limit).await?
+        }
+        None => {
+            let text = "no dispute was opened, because the recomputed result is correct";
+            return Err(Error::refused(text).named("no_difference"));
+        }
+    };
+    output::note(&format!("The result differs, and dispute {} challenges it.", short_id(&id)));
+    play_to_verdict(context, (&client, &signer), (&id, challenge), false).await
+}
+
+/// Plays a challenge until its verdict or a signal, and prints the verdict.
+async fn play_to_verdict(
+    context: &CliContext,
+    cluster: (&Client, &Signer),
+    (id, challenge): (&[u8], Challenge),
+    until_closed: bool,
+) -> Result<()> {
     let interrupted = termination_signal()?;
     let dispute = tokio::select! {
-        played = play((&client, &signer), &id, challenge, args.until_closed) => played?,
+        played = play(cluster, id, challenge, until_closed) => played?,
         signal = interrupted => {
             output::note(&format!(
                 "The dispute continues, and your clock is running. Repeat this command to keep your bond; `matrixai dispute show {}` shows the time that is left.",
-                short_id(&id)
+                short_id(id)
             ));
             // Returning would wait for the move that is being computed.
             std::process::exit(128 + i32::from(signal));
@@ -89,7 +150,7 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
     };
     if dispute.stage != "closed" {
         output::hint(
-            "The machine has lost by silence, and may still resume the game. `--until-closed` replies to it, so that it cannot keep its deposit.",
+            "The machine has lost by silence, and may still resume the game. Your refund stays in escrow for 30 days, unless the machine is proven wrong earlier. `dispute open --until-closed` replies to it, so that it cannot keep its deposit.",
         );
     }
     let dispute = DisputeView::from(&dispute);

@@ -16,6 +16,8 @@ use tokio::{runtime::Handle, task::spawn_blocking, time::sleep};
 
 /// The interval at which the dispute is read while the other party or the coordinators have to act.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause before a move whose evidence could not be stored is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
 
 /// The inputs on this computer, to which any other is added by downloading it.
 struct BuyerInputs {
@@ -42,18 +44,14 @@ fn is_resumed(dispute: &v1::Dispute) -> bool {
     dispute.stage == "judging" || dispute.challenger.as_ref().is_some_and(|party| party.due_ms > 0)
 }
 
-/// Moves whenever it is the buyer's turn. Returns the dispute once it is closed or, unless
-/// `until_closed` is set, once it has a verdict and waits only for a silent defender.
-pub(super) async fn play(
-    (client, signer): (&Client, &Signer),
-    id: &[u8],
-    challenge: Challenge,
-    until_closed: bool,
-) -> Result<v1::Dispute> {
-    let Challenge { job, mut inputs, uploads, .. } = challenge;
-    inputs.extend(uploads.into_iter().map(|file| (sha256(&[file.bytes()]), file)));
-    let mut dispute = client.dispute(&hex::encode(id)).await?;
-    let reader = client.for_dispute(&job).await?;
+async fn new_player(
+    client: &Client,
+    dispute: &v1::Dispute,
+    challenge: &Challenge,
+) -> Result<Player> {
+    let mut inputs = challenge.inputs.clone();
+    inputs.extend(challenge.uploads.iter().map(|file| (sha256(&[file.bytes()]), file.clone())));
+    let reader = client.for_dispute(&challenge.job).await?;
     let program =
         std::env::current_exe().map_err(|error| Error::local("find this program", error))?;
     let machine = Computer::new(
@@ -71,6 +69,35 @@ pub(super) async fn play(
         machine,
     );
     player.mask = reader.mask();
+    Ok(player)
+}
+
+/// Recomputes the result that a dispute is about, and returns whether it is false.
+pub(super) async fn is_claim_false(
+    client: &Client,
+    dispute: &v1::Dispute,
+    challenge: &Challenge,
+) -> Result<bool> {
+    let mut player = new_player(client, dispute, challenge).await?;
+    let played = spawn_blocking(move || player.play(&[], &mut Unthrottled))
+        .await
+        .map_err(|error| Error::local("recompute the result", error))?;
+    let played = played.map_err(|error| {
+        Error::local("recompute the result", error).with_hint("; --file names a missing input")
+    })?;
+    Ok(played.holds == Some(false))
+}
+
+/// Moves whenever it is the buyer's turn. Returns the dispute once it is closed or, unless
+/// `until_closed` is set, once it has a verdict and waits only for a silent defender.
+pub(super) async fn play(
+    (client, signer): (&Client, &Signer),
+    id: &[u8],
+    challenge: Challenge,
+    until_closed: bool,
+) -> Result<v1::Dispute> {
+    let mut dispute = client.dispute(&hex::encode(id)).await?;
+    let (job, mut player) = (challenge.job, new_player(client, &dispute, &challenge).await?);
     while dispute.stage != "closed"
         && (until_closed || dispute.verdict.is_empty() || is_resumed(&dispute))
     {
@@ -89,7 +116,16 @@ pub(super) async fn play(
                     .await
                     .map_err(|error| Error::local("compute a move", error))?;
             let played = played.map_err(|error| Error::local("compute a move", error))?;
-            let evidence = client.upload(signer, &played.evidence, Readers::Job(job)).await?.into();
+            let evidence = match client.upload(signer, &played.evidence, Readers::Job(job)).await {
+                Ok(hash) => hash.into(),
+                // A full store stops the clocks only for as long as somebody tries to move.
+                Err(error) => {
+                    output::note(&format!("The move will be tried again: {error:#}"));
+                    sleep(RETRY_DELAY).await;
+                    dispute = client.dispute(&hex::encode(id)).await?;
+                    continue;
+                }
+            };
             match client
                 .submit_one(
                     signer,

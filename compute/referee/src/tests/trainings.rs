@@ -71,7 +71,7 @@ fn work(name: String, context: &Context, files: &Files, claim: Claim) -> Work {
     let (job, beacon, spec) =
         (context.job.into(), context.beacon.into(), Some((&context.spec).into()));
     let honest =
-        v1::DisputeCase { job, spec, beacon, claim: Some(claim.clone()), vault: Vec::new() };
+        v1::DisputeCase { job, spec, beacon, claim: Some(claim.clone()), ..Default::default() };
     let mut forged = claim;
     match &mut forged {
         Claim::Segment(claim) => claim.trace_root[3] ^= 1,

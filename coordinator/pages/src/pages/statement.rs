@@ -128,7 +128,7 @@ pub(super) fn lines<'a>(
             ("royalty", _) if !movement.job.is_empty() && Flow::of(movement) == Flow::Earned => {
                 Subject::Royalties(&movement.job)
             }
-            ("bond" | "dispute_cost", _) => Subject::Disputes(&movement.job),
+            ("bond" | "dispute_cost" | "pay_restored", _) => Subject::Disputes(&movement.job),
             _ if !movement.job.is_empty() => Subject::Job(&movement.job),
             ("stake" | "slash", _) => Subject::Deposit(&movement.machine),
             (_, Some(agreement)) => Subject::Rental(&agreement.order),

@@ -138,6 +138,9 @@ fn action(action: &Action) -> Kind {
         Action::SetStoragePrice(price) => {
             Kind::SetStoragePrice(v1::SetStoragePrice { amount: price.to_string() })
         }
+        Action::PardonMachine(machine) => {
+            Kind::PardonMachine(v1::PardonMachine { machine: machine.0.into() })
+        }
         Action::SetDisputeOutage(outage_s) => {
             Kind::SetDisputeOutage(v1::SetDisputeOutage { outage_s: *outage_s })
         }

@@ -2,10 +2,12 @@
 
 use super::requests::optional_id;
 use matrixai_proto::v1::{self, dispute_case::Claim};
+use matrixai_protocol::calendar::format_utc;
 use matrixai_state::{
     State,
-    disputes::{DisputeRow, DisputeStage, FindingKind, Side, Subject, Verdict},
+    disputes::{DisputeRow, DisputeStage, EscrowRow, FindingKind, Player, Side, Subject, Verdict},
     ids::{AccountId, JobId, MachineId},
+    jobs::JobRow,
     money::InMai,
 };
 use tonic::Status;
@@ -31,7 +33,11 @@ pub(crate) fn dispute_list(
             && account.is_none_or(|account| accounts.any(|of| of == account))
             && (prefix.is_empty() || hex::encode(row.id.0).starts_with(&prefix))
     };
-    let rows = state.disputes().rev().filter(is_selected).take(LISTED_MAX);
+    let candidates: Box<dyn Iterator<Item = &DisputeRow>> = match machine {
+        Some(machine) if request.at_stake => Box::new(state.disputes_of(machine)),
+        _ => Box::new(state.disputes().rev()),
+    };
+    let rows = candidates.filter(is_selected).take(LISTED_MAX);
     Ok(v1::ListDisputesReply { disputes: rows.map(|row| dispute(state, row)).collect() })
 }
 
@@ -77,7 +83,36 @@ pub(crate) fn dispute(state: &State, row: &DisputeRow) -> v1::Dispute {
         opened_ms: row.opened_ms,
         decided_ms: row.decided_ms,
         hearing: row.hearing,
+        escrow: state.escrow(row.id).map(|escrow| v1::DisputeEscrow {
+            machine: escrow.machine.0.into(),
+            amount: escrow.total().to_string(),
+            due_ms: state.now_ms().saturating_add(state.escrow_left_ms(escrow)),
+            vindicated: escrow.vindicated_ms.is_some(),
+        }),
     }
+}
+
+/// Returns the reason why a machine has forfeited its pay for a training, or an empty string.
+pub(super) fn forfeiture(state: &State, job: &JobRow, machine: MachineId) -> String {
+    if !job.is_guilty(machine) {
+        return String::new();
+    }
+    let parties = || state.disputes_in(job.id).flat_map(|row| &row.parties);
+    let is_convicted = |player| parties().any(|of| of.is_convicted && of.player == player);
+    // A game that has a loser but no convicted party has ended by silence.
+    let silent_against = state.disputes_in(job.id).find_map(|row| {
+        let side = row.side_of(Player::Machine(machine))?;
+        let has_lost = !row.rounds.is_empty() && row.verdict?.is_against(side);
+        Some(row.party(side.other())?.player).filter(|_| has_lost)
+    });
+    let is_suspended = state.machine(machine).is_some_and(|row| row.proven_wrong());
+    let reason = match silent_against {
+        _ if is_convicted(Player::Machine(machine)) || is_suspended => "proven_wrong",
+        Some(opponent) if is_convicted(opponent) => "vindicated",
+        Some(_) => "silent",
+        None => "outvoted",
+    };
+    reason.to_owned()
 }
 
 /// Names the disputed result.
@@ -166,6 +201,13 @@ fn explanation(state: &State, row: &DisputeRow, subject: &str) -> Vec<String> {
         None => sentences.extend(progress(row)),
         Some(verdict) => sentences.extend(consequences(state, row, verdict)),
     }
+    sentences.extend(state.escrow(row.id).map(|escrow| escrow_terms(state, row, escrow)));
+    if row.stage != DisputeStage::Closed && state.are_disputes_stalled() {
+        sentences.push(
+            "All clocks are stopped, because the coordinators lack the space for evidence."
+                .to_owned(),
+        );
+    }
     sentences
 }
 
@@ -190,9 +232,29 @@ fn progress(row: &DisputeRow) -> Vec<String> {
     sentences
 }
 
+/// Says what must happen for an escrow to return, and by when.
+fn escrow_terms(state: &State, row: &DisputeRow, escrow: &EscrowRow) -> String {
+    let (amount, due) = (InMai(escrow.total()), state.escrow_left_ms(escrow));
+    let due = format_utc(state.now_ms().saturating_add(due));
+    if escrow.vindicated_ms.is_some() {
+        return format!(
+            "Its opponent has been convicted, so the {amount} MAI in escrow return to the silent machine's owner at {due} UTC, unless a new challenge succeeds."
+        );
+    }
+    let deposit = if escrow.can_continue && row.stage != DisputeStage::Closed {
+        " If the game is still unfinished then, the deposit is burned."
+    } else {
+        ""
+    };
+    format!(
+        "The {amount} MAI that the silent machine has lost stay in escrow, and return if its opponent is proven wrong by {due} UTC.{deposit}"
+    )
+}
+
 fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String> {
     let loss = |side: Side| {
-        let party = row.party(side).filter(|_| verdict.is_against(side))?;
+        // A game that continues after a verdict by silence can convict the former winner.
+        let party = row.party(side).filter(|of| verdict.is_against(side) || of.is_convicted)?;
         let consequence = match party.machine() {
             None if party.is_convicted => "was proven wrong",
             None => "did not move in time",
@@ -203,13 +265,21 @@ fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String
                 "was proven wrong. It loses its pay for the job and any deposit, and is suspended"
             }
             Some(_) if party.is_convicted => "was proven wrong, and loses its pay for the job",
-            Some(machine) if party.is_silent && state.is_deposit_frozen(machine) => {
-                "did not move in time. It loses its pay for the job, and its deposit is frozen. Unless the job is step-synchronous, its worker can still finish the game and so release the deposit"
+            Some(_) if row.party(side.other()).is_some_and(|other| other.is_convicted) => {
+                "did not move in time, but finished the game later and was not proven wrong"
+            }
+            Some(_) if party.is_silent && row.stage == DisputeStage::Closed => {
+                "did not move in time, and was not proven wrong. It loses its pay for the job, and its deposit is frozen until the final deadline"
+            }
+            Some(_) if party.is_silent => {
+                "did not move in time, and was not proven wrong. It loses its pay for the job, and its deposit is frozen until its worker finishes the game"
             }
             Some(_) if row.rounds.is_empty() => {
                 "had already forfeited its pay for the job, so no game was played and nobody pays for one"
             }
-            Some(_) => "did not finish the game, and loses its pay for the job",
+            Some(_) => {
+                "did not move in time, and was not proven wrong. It loses its pay for the job"
+            }
         };
         Some(format!("{} {consequence}.", name(row, side)))
     };
@@ -234,7 +304,8 @@ fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String
             .push(format!("The dispute was dropped, because {}. Nobody pays.", row.drop_reason())),
         Verdict::DefenderLost | Verdict::ChallengerLost | Verdict::BothLost | Verdict::Stored => {}
     }
-    if verdict == Verdict::ChallengerLost {
+    let is_defender_wrong = row.party(Side::Defender).is_some_and(|party| party.is_convicted);
+    if verdict == Verdict::ChallengerLost && !is_defender_wrong {
         sentences.push(
             "The verdict eliminates the challenger, and does not confirm the result.".to_owned(),
         );

@@ -1,6 +1,7 @@
 //! Converts jobs to protobuf messages. Everything in a job's receipt is derived here from its state
 //! rows.
 
+use super::disputes::forfeiture;
 use super::requests::{LIST_DEFAULT, limit, optional_id};
 use crate::catalogue::Catalogue;
 use matrixai_proto::v1;
@@ -167,7 +168,7 @@ const fn step_state(summary: StepSummary) -> v1::StepState {
 fn shares(state: &State, row: &JobRow, rounds: &[&RoundRow]) -> Vec<v1::Share> {
     let members =
         row.members.iter().enumerate().map(|(at, each)| member(state, row, rounds, at, each));
-    members.chain(row.external_verifiers.iter().map(|each| outsider(state, each))).collect()
+    members.chain(row.external_verifiers.iter().map(|each| outsider(state, row, each))).collect()
 }
 
 fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Member) -> v1::Share {
@@ -198,12 +199,13 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
         tasks_per_round: split().map(|share| share.tasks).collect(),
         speed_per_round: split().map(|share| share.speed).collect(),
         machine_key: row.key.to_vec(),
+        forfeiture: forfeiture(state, job, row.machine),
     }
 }
 
 /// Converts the share of a machine that only verified the job. It ran no tasks and is paid only for
 /// verification.
-fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
+fn outsider(state: &State, job: &JobRow, row: &ExternalVerifier) -> v1::Share {
     v1::Share {
         machine: row.machine.0.to_vec(),
         account: row.owner.0.to_vec(),
@@ -215,6 +217,7 @@ fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
         paid: row.paid.to_string(),
         paid_verification: row.paid.to_string(),
         standing: if row.guilty { "guilty" } else { "active" }.to_owned(),
+        forfeiture: forfeiture(state, job, row.machine),
         machine_key: state
             .machine(row.machine)
             .map(|machine| machine.key.to_vec())

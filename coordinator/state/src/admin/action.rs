@@ -9,6 +9,7 @@ use crate::{
     genesis::{ADMINS_MAX, FEE_BP_MAX},
     ids::{AccountId, ProposalId},
     ledger,
+    machines::presence,
     money::InMai,
     nodes,
     outcome::{Detail, Refusal},
@@ -43,6 +44,7 @@ impl Action {
             | Action::SetDisputeOutage(_)
             | Action::SetStoragePrice(_)
             | Action::SetPowerPolicy(_)
+            | Action::PardonMachine(_)
             | Action::Money { .. }
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
         }
@@ -77,6 +79,7 @@ impl Action {
             | Action::SetStoragePrice(_)
             | Action::SetDisagreement { .. } => Ok(()),
             Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
+            Action::PardonMachine(machine) => presence::check_pardon(state, *machine),
             Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
             Action::SetLimits { account, limits } => check_limits(state, *account, limits.as_ref()),
             Action::SetRole { account, role } => check_role(state, *account, *role),
@@ -175,6 +178,7 @@ impl Action {
                 );
             }
             Action::SetStoragePrice(price) => state.set_storage_price(ctx, *price),
+            Action::PardonMachine(machine) => presence::pardon(state, ctx, *machine),
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);
                 let text = format!("A party to a dispute may be offline for {outage_s} s.");

@@ -15,14 +15,16 @@
 //! When a machine's proof is rejected, its locked pay under all agreements is refunded to the
 //! buyers.
 //!
-//! While a machine is a party to a dispute, all its pay from that job's buyer stays locked.
+//! While a machine is a party to a dispute, all its pay from that job's buyer stays locked. The time
+//! in which nobody can store evidence does not count towards a window (`disputes/stalls.rs`).
 //!
 //! The rental of a verified program has no periods (`agreements/contingent.rs`).
 
 use super::{change, contingent, periods};
 use crate::{
     context::Context,
-    disputes, earning,
+    disputes::{self, stalls},
+    earning,
     effect::Reference,
     ids::{AccountId, AgreementId, MachineId},
     ledger::orders::{self, Parties, PaymentSource},
@@ -113,7 +115,7 @@ pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: Agreeme
         row.price_per_hour.rent_rounded_up(row.locked_ms).unwrap_or(earned).at_most(earned);
     let pay = before.saturating_sub(row.paid);
     lock(state, ctx, agreement, earned, PaymentSource::Locked);
-    if !is_disputed(state, agreement) {
+    if !is_disputed(state, agreement) && !stalls::has_shortened(state, periods::dispute_ms(state)) {
         release(state, ctx, agreement, pay, PaymentSource::Locked);
     }
     change(state, agreement, |row| (row.locked_ms, row.pay_ms) = (earned_ms, next_ms));
@@ -143,6 +145,7 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
 pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let closed_ms = state.agreements.get(&agreement).map_or(0, |row| row.closed_ms);
     if is_disputed(state, agreement)
+        || stalls::running_ms(state, closed_ms) < periods::dispute_ms(state)
         || contingent::is_undecided(state, agreement)
             && ctx.now_ms.saturating_sub(closed_ms) < UNDECIDED_MS_MAX
     {

@@ -20,7 +20,7 @@ use crate::{
         verification::{AnswerChecked, RerunCompared, SampleAnswer},
     },
     context::Context,
-    disputes::vote,
+    disputes::{stalls, vote},
     ids::{AccountId, JobId, MachineId, NodeId},
     market::attributes::{MachineRows, OfferRows},
     outcome::{Detail, Outcome, Refusal},
@@ -163,7 +163,7 @@ pub(crate) fn ask_another_host(
         return cannot("the buyer of an application cannot run it");
     }
     if !royalties::are_settled(state, job)
-        || ctx.now_ms.saturating_sub(array.closed_ms) > periods::dispute_ms(state)
+        || stalls::running_ms(state, array.closed_ms) > periods::dispute_ms(state)
     {
         return cannot("the job has not ended, or its dispute period has");
     }

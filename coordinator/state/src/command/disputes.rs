@@ -16,6 +16,11 @@ pub enum DisputeCommand {
     Play(PlayDispute),
     /// Command 152 is a coordinator's finding.
     Judge(JudgeDispute),
+    /// Command 153 reports whether a coordinator lacks the space for evidence.
+    ReportEvidenceSpace {
+        /// Whether the coordinator has to refuse evidence.
+        is_full: bool,
+    },
 }
 
 impl DisputeCommand {
@@ -25,6 +30,7 @@ impl DisputeCommand {
             Self::Open(_) => 150,
             Self::Play(_) => 151,
             Self::Judge(_) => 152,
+            Self::ReportEvidenceSpace { .. } => 153,
         }
     }
 }
@@ -51,6 +57,9 @@ pub enum ChallengedResult {
     Task(u32),
     /// An answer that was sent over a stream.
     Streamed(SampleAnswer),
+    /// The result that a machine defended in this dispute, whose challenger has been convicted after a
+    /// verdict by silence.
+    Vindicated(DisputeId),
 }
 
 /// Names a party's evidence for one round.

@@ -25,6 +25,7 @@ pub(super) fn open(c: &v1::OpenDispute) -> Result<Command, Refusal> {
         Claim::Checkpoint(round) => ChallengedResult::Checkpoint(*round),
         Claim::Task(task) => ChallengedResult::Task(*task),
         Claim::Streamed(answer) => ChallengedResult::Streamed(verification::sample(answer)?),
+        Claim::Vindicated(id) => ChallengedResult::Vindicated(DisputeId(bytes("vindicated", id)?)),
     };
     let (job, bond_limit) = (JobId(bytes("job", &c.job)?), money("bond_limit", &c.bond_limit)?);
     Ok(Command::Dispute(DisputeCommand::Open(OpenDispute { job, result, bond_limit }).into()))
@@ -50,6 +51,10 @@ pub(super) fn judge(c: v1::JudgeDispute) -> Result<Command, Refusal> {
     let finding = Finding { kind, index, is_last, against: [defender, challenger], text };
     let (dispute, hearing) = (DisputeId(bytes("dispute", &c.dispute)?), c.hearing);
     Ok(Command::Dispute(DisputeCommand::Judge(JudgeDispute { dispute, hearing, finding }).into()))
+}
+
+pub(super) fn evidence_space(c: v1::ReportEvidenceSpace) -> Command {
+    Command::Dispute(DisputeCommand::ReportEvidenceSpace { is_full: c.is_full }.into())
 }
 
 pub(super) fn outage_s(c: v1::SetDisputeOutage) -> Result<u32, Refusal> {

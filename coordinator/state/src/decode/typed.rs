@@ -277,6 +277,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::OpenDispute(c) => super::disputes::open(&c)?,
         Kind::PlayDispute(c) => super::disputes::play(&c)?,
         Kind::JudgeDispute(c) => super::disputes::judge(c)?,
+        Kind::ReportEvidenceSpace(c) => super::disputes::evidence_space(c),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),
@@ -390,6 +391,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::RaiseTolerance(c) => Action::RaiseTolerance(c.tolerates),
         Kind::SetStoragePrice(c) => Action::SetStoragePrice(money("amount", &c.amount)?),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
+        Kind::PardonMachine(c) => Action::PardonMachine(MachineId(array("machine", &c.machine)?)),
         Kind::SetBlocks(c) => {
             Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })
         }

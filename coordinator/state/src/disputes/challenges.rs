@@ -2,20 +2,20 @@
 
 use super::{
     claims::{self, Claimed},
-    funds, opening, standing,
+    escrow, funds, opening, stalls, standing,
 };
 use crate::{
     agreements::periods,
     arrays::verifiers,
     command::disputes::{ChallengedResult, OpenDispute},
     context::Context,
-    ids::{AccountId, JobId},
+    ids::{AccountId, DisputeId, JobId},
     ledger::bonds,
     limits,
     money::InMai,
     outcome::{Detail, Outcome, Refusal},
     rows::{
-        disputes::{Player, Subject},
+        disputes::{EscrowRow, Player, Side, Subject},
         jobs::{JobRow, JobState},
     },
     state::State,
@@ -47,9 +47,10 @@ pub(crate) fn open(
     if state.disputes.keeps_votes(job) {
         return cannot("the job began before the cluster was upgraded");
     }
-    let claimed = match state.jobs.get(&job) {
-        Some(row) => of_training(state, row, &cmd.result)?,
-        None => {
+    let claimed = match (&cmd.result, state.jobs.get(&job)) {
+        (ChallengedResult::Vindicated(dispute), _) => of_vindicated(state, job, *dispute)?,
+        (_, Some(row)) => of_training(state, row, &cmd.result)?,
+        (_, None) => {
             let answer = reported(state, job, &cmd.result)?;
             if state.royalties(job).is_some() {
                 return verifiers::ask_another_host(state, ctx, job, answer);
@@ -58,9 +59,14 @@ pub(crate) fn open(
         }
     };
     let accused = claimed.accused;
-    if state.machines.get(&accused).is_none_or(|row| row.proven_wrong())
-        || standing::is_dismissed(state, job, accused)
-    {
+    // The window that one machine's escrow has reopened does not apply to the job's other machines.
+    let is_late = |row: &JobRow| {
+        row.state.closed() && stalls::running_ms(state, row.closed_ms) > periods::dispute_ms(state)
+    };
+    if state.jobs.get(&job).is_some_and(is_late) && !escrow::is_vindicated(state, job, accused) {
+        return cannot("the dispute period of the job has ended");
+    }
+    if !standing::has_pay_at_stake(state, job, accused) {
         return cannot(
             "its machine has already forfeited its pay for the job, so nothing is left to win",
         );
@@ -78,6 +84,14 @@ pub(crate) fn open(
     let Some(mut row) = opening::draft(state, subject, &claimed, &players) else {
         return cannot("its dispute is already pending");
     };
+    if let ChallengedResult::Vindicated(earlier) = cmd.result
+        && let Some(earlier) = state.dispute(earlier)
+    {
+        // The job no longer has the rows from which the time for the work is estimated.
+        let allowance_ms = earlier.party(Side::Defender).map_or(0, |party| party.allowance_ms);
+        row.parties.iter_mut().for_each(|party| party.allowance_ms = allowance_ms);
+        row.cost = earlier.cost;
+    }
     if row.cost > cmd.bond_limit {
         return Err(Refusal::BondLimit(Detail::new(format_args!("it is {} MAI", InMai(row.cost)))));
     }
@@ -90,8 +104,9 @@ pub(crate) fn open(
         .iter_mut()
         .filter(|party| party.machine().is_none())
         .for_each(|party| party.bond = cost);
-    // The records of a batch are the defender's own to store.
-    if !matches!(cmd.result, ChallengedResult::Task(_)) {
+    // The records of a batch are the defender's own to store, and an earlier game has needed the same
+    // inputs as its repetition.
+    if !matches!(cmd.result, ChallengedResult::Task(_) | ChallengedResult::Vindicated(_)) {
         row.required =
             claimed.inputs(state.jobs.get(&job).is_none_or(|of| of.spec.language().is_some()));
     }
@@ -103,15 +118,29 @@ pub(crate) fn open(
     Ok(Outcome::created(id))
 }
 
+/// Returns the claim of a game that its defender has lost by silence, while its escrow waits for new
+/// challenges.
+fn of_vindicated(state: &State, job: JobId, id: DisputeId) -> Result<Claimed, Refusal> {
+    let row = state.dispute(id).filter(|row| row.job == job).ok_or(Refusal::UnknownDispute)?;
+    let is_open = |of: &&EscrowRow| of.vindicated_ms.is_some() && state.escrow_left_ms(of) > 0;
+    let Some(&EscrowRow { machine: accused, can_continue, .. }) = state.escrow(id).filter(is_open)
+    else {
+        return cannot("no pay of that dispute is waiting for the end of a dispute window");
+    };
+    match row.case().claim {
+        Some(claim) if can_continue && row.machine(Side::Defender) == Some(accused) => {
+            Ok(Claimed { job, accused, claim, work_ms: 0 })
+        }
+        _ => cannot("the silent machine was the challenger, or the game cannot be repeated"),
+    }
+}
+
 fn of_training(state: &State, row: &JobRow, result: &ChallengedResult) -> Result<Claimed, Refusal> {
     if row.spec.sync.is_step() {
         return cannot("the shares of a step-synchronous job are checked only while it runs");
     }
     if row.state != JobState::Settled {
         return cannot("the job is not settled");
-    }
-    if state.now_ms().saturating_sub(row.closed_ms) > periods::dispute_ms(state) {
-        return cannot("the dispute period of the job has ended");
     }
     let claimed = match *result {
         ChallengedResult::Segment(segment) => {
@@ -127,7 +156,9 @@ fn of_training(state: &State, row: &JobRow, result: &ChallengedResult) -> Result
             .jobs
             .reducer(row.id, round)
             .and_then(|reducer| claims::chained(state, (row.id, round), reducer)),
-        ChallengedResult::Task(_) | ChallengedResult::Streamed(_) => None,
+        ChallengedResult::Task(_)
+        | ChallengedResult::Streamed(_)
+        | ChallengedResult::Vindicated(_) => None,
     };
     claimed.map_or_else(|| cannot("the job has no such result of a machine that plays"), Ok)
 }
@@ -154,7 +185,8 @@ fn reported(
         ChallengedResult::Segment(_)
         | ChallengedResult::Checkpoint(_)
         | ChallengedResult::Task(_)
-        | ChallengedResult::Streamed(_) => cannot("the job has no such result"),
+        | ChallengedResult::Streamed(_)
+        | ChallengedResult::Vindicated(_) => cannot("the job has no such result"),
     }
 }
 

@@ -101,7 +101,12 @@ pub(super) fn is_covered(state: &State, row: &DisputeRow) -> bool {
 /// Reserves the parties' bonds. The pay of a settled training is locked again, as far as its
 /// recipient still has it.
 pub(super) fn lock_bonds(state: &mut State, ctx: &mut Context, row: &mut DisputeRow) {
-    let settled = state.jobs.get(&row.job).filter(|_| matches!(row.subject, Subject::Challenge(_)));
+    // Pay that is in escrow has been refunded already.
+    let is_refunded = state.disputes.involving(row.accused).any(|other| {
+        other.job == row.job && state.escrow(other.id).is_some_and(|of| of.machine == row.accused)
+    });
+    let is_refundable = matches!(row.subject, Subject::Challenge(_)) && !is_refunded;
+    let settled = state.jobs.get(&row.job).filter(|_| is_refundable);
     let mut refundable =
         settled.and_then(|job| job.member(row.accused)).map_or(Money::ZERO, |member| member.paid());
     for party in &mut row.parties {
@@ -142,18 +147,53 @@ pub(super) fn charge(
     let Some((from, to)) = row.party(loser).zip(row.party(loser.other())) else {
         return Shortfall::default();
     };
-    let (mut bond, from, to) = (from.bond, from.owner, to.owner);
+    let (from, to) = (from.owner, to.owner);
     if loser == Side::Defender {
         refund(state, ctx, row);
-        bond = bond.saturating_sub(row.refund);
     }
-    row.paid =
-        bonds::pay(state, ctx, (row.job, Cause::DisputeCost), (from, to), bond.at_most(row.cost));
-    let shortfall = row.cost.saturating_sub(row.paid).at_most(forfeit(state, row, loser));
-    if let Some(hold) = state.hold(row.job).filter(|_| state.jobs.contains(&row.job)) {
-        job_holds::release(state, ctx, row.job, hold.held.saturating_sub(shortfall));
+    let bond = bond_for_cost(row, loser);
+    row.paid = bonds::pay(state, ctx, (row.job, Cause::DisputeCost), (from, to), bond);
+    let mut shortfall = row.cost.saturating_sub(row.paid).at_most(forfeit(state, row, loser));
+    // Silence may cost no deposit, so an accomplice must not win more than the defender has earned.
+    let silent = row.party(loser).filter(|party| loser == Side::Defender && party.is_silent);
+    if let Some((job, machine)) = state.jobs.get(&row.job).zip(silent.and_then(|of| of.machine())) {
+        shortfall = shortfall.at_most(earning::job_pay(job, machine));
     }
+    free_from_hold(state, ctx, row.job, shortfall);
     Shortfall(shortfall)
+}
+
+/// Returns the part of the cost that a party's bond covers.
+pub(super) fn bond_for_cost(row: &DisputeRow, side: Side) -> Money {
+    let refund = if side == Side::Defender { row.refund } else { Money::ZERO };
+    row.party(side).map_or(Money::ZERO, |party| party.bond.saturating_sub(refund).at_most(row.cost))
+}
+
+/// Returns the pay that a party is about to forfeit, and frees it from a training's hold as far as the
+/// shortfall has not done so. The buyer then has it in its balance, where it can go into escrow.
+pub(super) fn free_pay(
+    state: &mut State,
+    ctx: &mut Context,
+    (row, side): (&DisputeRow, Side),
+    shortfall: Shortfall,
+) -> Money {
+    let Some(machine) = row.machine(side) else { return Money::ZERO };
+    let Some(job) = state.jobs.get(&row.job) else {
+        return forfeit(state, row, side);
+    };
+    if job.state.closed() {
+        return if side == Side::Defender { row.refund } else { Money::ZERO };
+    }
+    let pay = earning::job_pay(job, machine);
+    let freed = pay.saturating_sub(shortfall.0).at_most(forfeit(state, row, side));
+    free_from_hold(state, ctx, row.job, freed);
+    pay
+}
+
+fn free_from_hold(state: &mut State, ctx: &mut Context, job: JobId, amount: Money) {
+    if let Some(hold) = state.hold(job).filter(|_| state.jobs.contains(&job)) {
+        job_holds::release(state, ctx, job, hold.held.saturating_sub(amount));
+    }
 }
 
 /// Pays the winner the rest of the cost.

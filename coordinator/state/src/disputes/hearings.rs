@@ -52,7 +52,7 @@ pub(crate) fn play(
     if is_exhausted || !row.is_turn(side) || round.saturating_add(1) != row.rounds.len() {
         return Err(Refusal::NotYourTurn);
     }
-    turns::charge(&mut row, ctx.now_ms);
+    turns::charge(state, &mut row);
     let before = round.checked_sub(1).and_then(|round| row.rounds.get(round)?.finding.as_ref());
     let is_last = before.is_some_and(|finding| finding.is_last);
     let moves = &mut row.rounds.get_mut(round).ok_or(Refusal::NotYourTurn)?.moves;
@@ -76,7 +76,7 @@ pub(crate) fn judge(
         return Err(Refusal::StaleHearing);
     }
     let judges = quorum::add(state, &mut row.findings, node, &cmd.finding)?;
-    turns::charge(&mut row, ctx.now_ms);
+    turns::charge(state, &mut row);
     match judges {
         None => turns::store(state, ctx, row),
         Some(judges) => {
@@ -147,7 +147,9 @@ fn void_moves(state: &mut State, ctx: &mut Context, mut row: DisputeRow, against
         };
         round.moves[side as usize] = None;
         party.clock_ms = party.clock_ms.saturating_sub(MISSING_PENALTY_MS);
-        exhausted = Some(side).filter(|_| party.clock_ms == 0 && !party.is_silent).or(exhausted);
+        // A former winner could otherwise use up the hearings that the silent party needs.
+        let is_out = party.clock_ms == 0 || row.verdict.is_some();
+        exhausted = Some(side).filter(|_| is_out && !party.is_silent).or(exhausted);
     }
     match exhausted {
         Some(side) => verdicts::on_silence(state, ctx, row, side),
@@ -161,14 +163,14 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, id: DisputeId) {
     else {
         return;
     };
-    turns::charge(&mut row, ctx.now_ms);
+    turns::charge(state, &mut row);
     if let Some(side) = standing::eliminated(state, &row) {
         return verdicts::conclude(state, ctx, row, Verdict::against(side));
     }
     if row.stage == DisputeStage::Queued {
         turns::start(state, ctx, &mut row);
     }
-    match (row.stage, turns::overdue(&row)) {
+    match (row.stage, turns::overdue(&row).filter(|_| !state.are_disputes_stalled())) {
         (_, Some(side)) => verdicts::on_silence(state, ctx, row, side),
         (DisputeStage::Queued, None)
             if row.waited_ms >= FUNDING_MS_MAX || turns::is_withheld(state, &row) =>

@@ -83,6 +83,8 @@ pub(super) fn draft(
         beacon: training.and_then(|row| row.beacon).map(Vec::from).unwrap_or_default(),
         claim: Some(claimed.claim.clone()),
         vault: state.masked_vault(job).map(Vec::from).unwrap_or_default(),
+        // Every worker that plays has this version. A later one needs an ability of both parties.
+        version: 0,
     };
     let parties: Vec<Party> =
         players.iter().map(|player| party(state, claimed, *player)).collect::<Option<_>>()?;

@@ -1,10 +1,10 @@
 //! The tables of disputes.
 
 use crate::{
-    ids::{DisputeId, JobId, MachineId},
+    ids::{DisputeId, JobId, MachineId, NodeId},
     keyed::Keyed,
     part::subsystem,
-    rows::disputes::{DisputeRow, Subject},
+    rows::disputes::{DisputeRow, EscrowRow, Subject},
     table::Table,
 };
 
@@ -26,6 +26,11 @@ subsystem! {
         pub(super) voting_jobs: Table<JobId, (), 64> = "voting_jobs",
         /// The outage that the administrators allow, in seconds.
         outage_s: Table<(), u32, 4> = "dispute_outage",
+        pub(super) escrows: Table<DisputeId, EscrowRow, 64> = "dispute_escrows",
+        /// The coordinators that have reported that they cannot store evidence.
+        pub(super) full_stores: Table<NodeId, (), 64> = "full_evidence_stores",
+        /// The ledger times at which the latest stalls began and ended, in ms.
+        pub(super) stalls: Table<u64, Option<u64>, 64> = "dispute_stalls",
     }
 }
 

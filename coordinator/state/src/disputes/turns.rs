@@ -3,12 +3,12 @@
 //! Each party has a chess clock. It starts with the outage that the cluster allows, every round adds
 //! an allowance for the work, and unused allowance lapses.
 
-use super::{funds, standing, views};
+use super::{funds, stalls, standing, views};
 use crate::{
     context::Context,
     ids::JobId,
     rows::{
-        disputes::{DisputeRound, DisputeRow, DisputeStage, Player, Side, Subject, Verdict},
+        disputes::{DisputeRound, DisputeRow, DisputeStage, Side, Subject, Verdict},
         time::Timer,
     },
     state::State,
@@ -22,9 +22,9 @@ const TICK_MS: u64 = 5_000;
 const CHARGE_MS_MAX: u64 = 60_000;
 
 /// Charges the time since the last call to whoever the dispute is waiting for.
-pub(super) fn charge(row: &mut DisputeRow, now_ms: u64) {
-    let elapsed_ms =
-        now_ms.saturating_sub(std::mem::replace(&mut row.charged_ms, now_ms)).min(CHARGE_MS_MAX);
+pub(super) fn charge(state: &State, row: &mut DisputeRow) {
+    let since_ms = std::mem::replace(&mut row.charged_ms, state.now_ms());
+    let elapsed_ms = stalls::running_ms(state, since_ms).min(CHARGE_MS_MAX);
     row.waited_ms = row.waited_ms.saturating_add(elapsed_ms);
     let turns = Side::BOTH.map(|side| row.is_turn(side));
     for (party, _) in row.parties.iter_mut().zip(turns).filter(|(_, is_turn)| *is_turn) {
@@ -89,8 +89,8 @@ pub(super) fn store(state: &mut State, ctx: &mut Context, mut row: DisputeRow) {
         disputes.hearings.remove(&id);
     }
     for machine in row.machines() {
-        let party = row.side_of(Player::Machine(machine)).and_then(|side| row.party(side));
-        if row.stage != DisputeStage::Closed || party.is_some_and(|party| party.is_silent) {
+        let has_escrow = disputes.escrows.get(&id).is_some_and(|of| of.machine == machine);
+        if row.stage != DisputeStage::Closed || has_escrow {
             disputes.of_machine.insert((machine, id), ());
         } else {
             disputes.of_machine.remove(&(machine, id));

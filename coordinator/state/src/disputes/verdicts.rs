@@ -3,12 +3,12 @@
 //! | the loser | its pay for the job | the cost | its deposit |
 //! |---|---|---|---|
 //! | was proven wrong | is forfeited | pays it | is burned, and the machine is suspended |
-//! | ran out of time | is forfeited | pays it | is frozen until the machine plays |
+//! | ran out of time | goes into escrow | goes into escrow | is frozen until the machine plays |
 //! | has an older worker | is forfeited | – | stays |
 //!
 //! A verdict never confirms the winner's claim, so losing to an accomplice gains nothing.
 
-use super::{funds, turns};
+use super::{escrow, funds, turns};
 use crate::{
     agreements::ending,
     arrays,
@@ -43,12 +43,14 @@ pub(super) fn conclude(
         row.stage = DisputeStage::Closed;
         row.parties.iter_mut().for_each(|party| party.is_silent = false);
         convict(state, ctx, &row);
-        return turns::store(state, ctx, row);
+        let job = row.job;
+        turns::store(state, ctx, row);
+        return escrow::review_all(state, ctx, job);
     }
     // The rolled-back steps of a step-synchronous job are gone, so its games cannot continue.
-    let has_frozen = |machine| state.stake(machine).is_some() && !state.steps.contains(&row.job);
-    let continues =
-        row.parties.iter().any(|party| party.is_silent && party.machine().is_some_and(has_frozen));
+    let is_silent = |side: &Side| row.party(*side).is_some_and(|party| party.is_silent);
+    let silent = Side::BOTH.into_iter().find(is_silent).filter(|side| row.machine(*side).is_some());
+    let continues = silent.is_some() && !state.steps.contains(&row.job);
     row.stage = if continues { DisputeStage::Playing } else { DisputeStage::Closed };
     (row.verdict, row.decided_ms) = (Some(verdict), ctx.now_ms);
     // The index still lists the dispute as pending, so the job waits until all consequences apply.
@@ -60,6 +62,9 @@ pub(super) fn conclude(
         .into_iter()
         .find(|side| verdict == Verdict::against(*side) && !row.rounds.is_empty());
     let shortfall = loser.map(|loser| (loser.other(), funds::charge(state, ctx, &mut row, loser)));
+    let escrowed = silent
+        .zip(shortfall)
+        .map(|(side, (_, shortfall))| (side, funds::free_pay(state, ctx, (&row, side), shortfall)));
     if verdict == Verdict::BothLost {
         funds::refund(state, ctx, &row);
     }
@@ -77,8 +82,12 @@ pub(super) fn conclude(
     if let Some((winner, shortfall)) = shortfall {
         funds::pass_on(state, ctx, &mut row, winner, shortfall);
     }
+    if let Some((side, pay)) = escrowed {
+        escrow::open(state, ctx, (&row, side), pay);
+    }
     turns::store(state, ctx, row.clone());
     resume(state, ctx, &row, verdict);
+    escrow::review_all(state, ctx, row.job);
 }
 
 fn announce(ctx: &mut Context, row: &DisputeRow, verdict: Verdict) {
@@ -86,13 +95,18 @@ fn announce(ctx: &mut Context, row: &DisputeRow, verdict: Verdict) {
         row.machine(side)
             .map_or_else(|| "the job's owner".to_owned(), |machine| format!("machine {machine}"))
     };
+    let loss = |side| {
+        let is_silent = row.party(side).is_some_and(|party| party.is_silent);
+        let cause = if is_silent { ", because it did not move in time" } else { "" };
+        format!("{} has lost{cause}", name(side))
+    };
     let outcome = match verdict {
         Verdict::Stored => "the coordinators store the results".to_owned(),
         Verdict::DefenderLost if row.is_about_storage() => {
             "the coordinators lack a result".to_owned()
         }
-        Verdict::DefenderLost => format!("{} has lost", name(Side::Defender)),
-        Verdict::ChallengerLost => format!("{} has lost", name(Side::Challenger)),
+        Verdict::DefenderLost => loss(Side::Defender),
+        Verdict::ChallengerLost => loss(Side::Challenger),
         Verdict::BothLost => "both parties have lost".to_owned(),
         Verdict::Undecided => "the referee cannot decide it".to_owned(),
         Verdict::Dropped => row.drop_reason().to_owned(),

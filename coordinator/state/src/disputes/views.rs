@@ -7,15 +7,12 @@ use crate::{
     invariants::ensure,
     rows::{
         agreements::AgreementRow,
-        disputes::{DisputeRow, DisputeStage, Player, Side},
+        disputes::{DisputeRow, DisputeStage, EscrowRow, Player, Side},
         machines::MachineRow,
         time::Timer,
     },
     state::State,
 };
-
-/// The time for which a silent party's deposit stays frozen if its game cannot be continued, in ms.
-const UNPLAYABLE_FREEZE_MS: u64 = 30 * 86_400_000;
 
 impl State {
     /// Returns a dispute.
@@ -59,13 +56,20 @@ impl State {
         members.any(|member| self.is_protected(job, member.machine))
     }
 
+    /// Returns the disputes in which a machine's pay or deposit is still at stake.
+    pub fn disputes_of(&self, machine: MachineId) -> impl Iterator<Item = &DisputeRow> {
+        self.disputes.involving(machine)
+    }
+
     /// Returns whether a dispute keeps a machine's deposit from returning to its owner.
     pub fn is_deposit_frozen(&self, machine: MachineId) -> bool {
         self.disputes.involving(machine).any(|row| {
             let party = row.side_of(Player::Machine(machine)).and_then(|side| row.party(side));
-            let has_expired = row.stage == DisputeStage::Closed
-                && self.now_ms().saturating_sub(row.decided_ms) >= UNPLAYABLE_FREEZE_MS;
-            row.verdict.is_none() || party.is_some_and(|party| party.is_silent) && !has_expired
+            let is_vindicated =
+                |of: &EscrowRow| of.machine == machine && of.vindicated_ms.is_some();
+            row.verdict.is_none()
+                || party.is_some_and(|party| party.is_silent)
+                || self.escrow(row.id).is_some_and(is_vindicated)
         })
     }
 }
@@ -76,6 +80,14 @@ pub(crate) fn locks_pay(state: &State, rental: &AgreementRow) -> bool {
         .disputes
         .involving(rental.machine)
         .any(|row| row.verdict.is_none() && row.buyer == rental.buyer)
+}
+
+/// Returns whether a game of a job can still be played or repeated, and so needs its inputs.
+pub(crate) fn needs_inputs(state: &State, job: JobId) -> bool {
+    state.disputes.in_job(job).any(|row| {
+        row.stage != DisputeStage::Closed
+            || state.escrow(row.id).is_some_and(|escrow| escrow.can_continue)
+    })
 }
 
 /// Returns the games in which a machine has to move.
@@ -110,8 +122,8 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
     turns_of(state, machine.id).map(assignment).collect()
 }
 
-/// Checks that the indexes agree with the rows, that every pending dispute has a timer, and that a
-/// machine plays one game at a time.
+/// Checks that the indexes agree with the rows, that every pending dispute and every frozen deposit has
+/// a timer, and that a machine plays one game at a time.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let disputes = &state.disputes;
     for row in state.disputes() {
@@ -128,6 +140,16 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             || Side::BOTH.into_iter().any(|side| row.is_turn(side));
         ensure(waits, || format!("dispute {id} waits for nobody's move"))?;
         for machine in row.parties.iter().filter_map(|party| party.machine()) {
+            let has_end = |other: &DisputeRow| {
+                state.escrow(other.id).is_some_and(|of| {
+                    of.machine == machine && state.timers.is_set(of.due_ms, Timer::Escrow(other.id))
+                })
+            };
+            let is_silent =
+                row.parties.iter().any(|party| party.is_silent && party.machine() == Some(machine));
+            ensure(!is_silent || disputes.in_job(row.job).any(has_end), || {
+                format!("dispute {id} freezes the deposit of machine {machine} without an end")
+            })?;
             let games = disputes.involving(machine).filter(|other| occupies(other, machine));
             ensure(games.count() <= 1, || {
                 format!("machine {machine} plays several games at once")

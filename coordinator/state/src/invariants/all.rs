@@ -99,6 +99,10 @@ impl State {
             let sum: &mut Money = held.entry(party.owner).or_default();
             *sum = sum.checked_add(party.bond).ok_or("holds overflow")?;
         }
+        for (account, amount) in self.escrows().flat_map(|(_, row)| [row.pay, row.cost]) {
+            let sum: &mut Money = held.entry(account).or_default();
+            *sum = sum.checked_add(amount).ok_or("holds overflow")?;
+        }
         for stake in self.stakes() {
             let sum: &mut Money = held.entry(stake.owner).or_default();
             *sum = sum.checked_add(stake.locked).ok_or("holds overflow")?;

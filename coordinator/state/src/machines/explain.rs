@@ -69,7 +69,10 @@ impl State {
                 Some(_) if dispute.stage == DisputeStage::Closed => {
                     "Its deposit is frozen for 30 days, because it did not move in a dispute"
                 }
-                Some(_) => "Its deposit is frozen until its worker runs and finishes a dispute",
+                Some(_) => {
+                    "Its deposit is frozen until its worker runs and finishes a dispute, and is \
+                     burned if that has not happened 30 days after the verdict"
+                }
             };
             Some(format!("{text}: `dispute show {id}` explains it."))
         })
@@ -164,9 +167,10 @@ fn unavailable_reason(row: &MachineRow) -> Option<String> {
          with a new data directory."
             .to_owned()
     } else if row.proven_wrong() {
-        "One of its results was proven wrong, so it is permanently excluded from all work. `dispute \
-         list --machine MACHINE` shows the dispute that it lost. If there is none, the result was \
-         from drilling, and `drill explain UNIT` shows what happened."
+        "One of its results was proven wrong, so it is excluded from all work unless the \
+         administrators pardon it (`admin pardon MACHINE`). `dispute list --machine MACHINE` shows \
+         the dispute that it lost. If there is none, the result was from drilling, and `drill explain \
+         UNIT` shows what happened."
             .to_owned()
     } else if !row.online {
         format!(

@@ -97,8 +97,7 @@ pub(crate) fn revoke(
     Outcome::DONE
 }
 
-/// Permanently excludes a machine whose result was proven wrong from benchmark (drilling) work and
-/// from the market.
+/// Excludes a machine whose result was proven wrong from all work, until it is pardoned.
 pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, reason: &str) {
     power::forfeited(state, machine);
     let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.proven_wrong()) else {
@@ -109,6 +108,29 @@ pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, 
     state.machines.by_memory.remove(&(memory, machine));
     ctx.event("machine.suspended", machine, format!("Machine {machine} is suspended: {reason}."));
     withdraw(state, ctx, machine);
+}
+
+/// Checks that a machine can be pardoned. The refusals are, in order: it is unknown, is revoked or is not
+/// suspended.
+pub(crate) fn check_pardon(state: &State, machine: MachineId) -> Result<(), Refusal> {
+    match state.machines.get(&machine) {
+        None => Err(Refusal::UnknownMachine),
+        Some(row) if row.revoked => Err(Refusal::MachineRevoked),
+        Some(row) if !row.proven_wrong() => Err(Refusal::NotSuspended),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Lifts the suspension of a machine that was proven wrong. Its deposit, its pay, its computing power
+/// and its offers do not return.
+pub(crate) fn pardon(state: &mut State, ctx: &mut Context, machine: MachineId) {
+    let Some(row) = state.machines.rows.get_mut(&machine) else { return };
+    // The machine must still answer its open row challenges.
+    row.until_answered = true;
+    let text = format!("The administrators have pardoned machine {machine}.");
+    ctx.event("machine.pardoned", machine, text);
+    restore(state, ctx, machine);
+    unconfirmed::update_newcomer(state, machine);
 }
 
 /// Handles a machine that has not answered a row challenge in time. It keeps its leases and

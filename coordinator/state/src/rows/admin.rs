@@ -8,7 +8,7 @@ use super::{
 use crate::{
     command::drilling::PublishCampaign,
     genesis::Genesis,
-    ids::{AccountId, Key, NodeId, ProposalId},
+    ids::{AccountId, Key, MachineId, NodeId, ProposalId},
     money::Money,
 };
 use matrixai_protocol::power::PowerPolicy;
@@ -149,4 +149,6 @@ pub enum Action {
     RaiseTolerance(u32),
     /// Action 120 sets the price of storing one GiB for one day.
     SetStoragePrice(Money),
+    /// Action 101 lifts the suspension of a machine that was proven wrong.
+    PardonMachine(MachineId),
 }

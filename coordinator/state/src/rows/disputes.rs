@@ -333,3 +333,31 @@ impl DisputeRow {
         findings.filter(|of| of.kind == FindingKind::Narrowed).map(|of| of.index).collect()
     }
 }
+
+/// The money that a machine has lost by silence, while that may still return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EscrowRow {
+    /// The machine that has run out of time.
+    pub machine: MachineId,
+    /// The machine's owner.
+    pub owner: AccountId,
+    /// The buyer, and the forfeited pay that is reserved on its account.
+    pub pay: (AccountId, Money),
+    /// The winner's account, and the cost of the game that is reserved on it.
+    pub cost: (AccountId, Money),
+    /// Whether the machine can finish the game, and so loses its deposit if it does not.
+    pub can_continue: bool,
+    /// The ledger time from which the final deadline is counted, in ms.
+    pub since_ms: u64,
+    /// The ledger time at which the opponent was convicted, in ms.
+    pub vindicated_ms: Option<u64>,
+    /// The ledger time of the escrow's timer, in ms.
+    pub(crate) due_ms: u64,
+}
+
+impl EscrowRow {
+    /// Returns the amount that may return to the machine's owner.
+    pub fn total(&self) -> Money {
+        self.pay.1.checked_add(self.cost.1).unwrap_or(Money::MAX)
+    }
+}

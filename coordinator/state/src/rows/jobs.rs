@@ -343,7 +343,7 @@ impl JobRow {
     }
 
     /// Returns whether a member or a verifier has forfeited its pay for the job.
-    pub(crate) fn is_guilty(&self, machine: MachineId) -> bool {
+    pub fn is_guilty(&self, machine: MachineId) -> bool {
         self.member(machine).is_some_and(|member| member.status == MemberStatus::Guilty)
             || self.external_verifiers.iter().any(|of| of.machine == machine && of.guilty)
     }

@@ -80,6 +80,9 @@ pub(crate) enum Timer {
     Dispute(DisputeId),
     /// The notice of a learner's promotion has ended.
     Promotion(NodeId),
+    /// The final deadline of a game that was lost by silence, or its window for new challenges, has
+    /// passed.
+    Escrow(DisputeId),
 }
 
 impl Timer {
@@ -100,6 +103,7 @@ impl Timer {
             | Timer::Job(_)
             | Timer::Inquiry(_)
             | Timer::Dispute(_)
+            | Timer::Escrow(_)
             | Timer::Machine(_) => 32,
             Timer::Checks(_) => 128,
             Timer::Pool(_) => 1_024,

@@ -3,6 +3,7 @@
 use super::{FIRST, NEWEST};
 use crate::{
     decode,
+    disputes::escrow,
     ids::{Hash, JobId},
     money::Money,
     rows::time::Beacon,
@@ -40,6 +41,7 @@ impl State {
     /// Switches from the previous rules to this build's, before the entry at `index` is applied.
     pub fn begin_rules(&mut self, index: u64) {
         self.head.switch_rules(NEWEST, index);
+        escrow::adopt_earlier_games(self);
     }
 
     /// Makes votes decide all disagreements in the jobs that are open. The module of rules version

@@ -9,14 +9,16 @@ use crate::{
     state::State,
 };
 
-/// A result that the coordinators recomputed and found wrong. A lost connection, a delay or a lost
-/// vote is never fraud.
+/// A result that the coordinators recomputed and found wrong, or a refusal to let them do so. A lost
+/// connection, a delay or a lost vote is never fraud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fraud {
     /// The machine's result for a benchmark work unit differs from the kernel's correct output.
     Drilling(UnitId),
     /// The referee has found the machine wrong in this dispute.
     Dispute(DisputeId),
+    /// The machine has let the final deadline of this dispute pass, although it could have played.
+    Unfinished(DisputeId),
 }
 
 /// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses
@@ -38,6 +40,7 @@ pub(crate) fn slash(
     ledger::burn(state, ctx, row.owner, machine, row.locked);
     let reason = match fraud {
         Fraud::Dispute(dispute) => format!("it lost dispute {dispute}"),
+        Fraud::Unfinished(dispute) => format!("it did not finish dispute {dispute} in 30 days"),
         Fraud::Drilling(unit) => format!("its digest for unit {unit} is wrong"),
     };
     ctx.event(

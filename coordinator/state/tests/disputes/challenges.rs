@@ -134,8 +134,11 @@ fn a_silent_provider_refunds_its_pay_only_once() {
         }
         play_as_buyer(&mut sim);
         let cost = first_cost(&sim);
-        assert_eq!(balances(&sim), [buyer + pay + cost, MAI - cost]);
+        assert_eq!(balances(&sim), [buyer, MAI - cost], "the refund is in escrow");
         assert_eq!(challenge(&mut sim, "checkpoint=2"), "cannot_dispute");
+        sim.skip(31 * 86_400_000);
+        assert_eq!(balances(&sim), [buyer + pay + cost, MAI - cost]);
+        assert_eq!(sim.world.state.burned().units(), DEPOSIT);
     }
 }
 

@@ -249,8 +249,13 @@ fn a_silent_party_forfeits_and_its_deposit_is_frozen_until_it_plays() {
             sim.world.state.dispute(row.id).unwrap().stage == DisputeStage::Closed
         });
         sim.skip(600_000);
-        let returned = if is_honest { DEPOSIT } else { 0 };
-        assert_eq!(sim.balance("t1").units(), savings - row.cost.units() + returned);
+        // An honest machine gets everything back, because nobody challenges it again.
+        sim.skip(3_600_000);
+        sim.skip(600_000);
+        let member = &sim.job(job).members[0];
+        let pay = member.price_per_hour.rent_paid(member.trained_ms).unwrap().units();
+        let expected = if is_honest { savings + DEPOSIT + pay } else { savings - row.cost.units() };
+        assert_eq!(sim.balance("t1").units(), expected);
         assert_eq!(sim.convicted(), [if is_honest { "m2" } else { "m1" }]);
         sim.world.finish();
     }

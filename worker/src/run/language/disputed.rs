@@ -29,6 +29,13 @@ pub(in crate::run) struct TrainingInputs {
     shards: Option<(Vec<Hash>, ShardFetcher)>,
 }
 
+impl TrainingInputs {
+    /// Returns the files that have been gathered so far.
+    pub(in crate::run) fn files(&self) -> Vec<WeightFile> {
+        self.files.values().cloned().collect()
+    }
+}
+
 impl Inputs for TrainingInputs {
     fn get(&self, input: Input) -> Option<WeightFile> {
         match input {
@@ -65,13 +72,8 @@ pub(in crate::run) async fn inputs(
     };
     if let Some(recorded) = recorded {
         // After a restart, the lease receives the unverified steps from the aggregator again.
-        let board = job
-            .env
-            .trainings
-            .board
-            .borrow()
-            .clone()
-            .filter(|board| board.has_segment(context.job, recorded.segment));
+        let board = job.env.trainings.latest_board();
+        let board = board.filter(|board| board.has_segment(context.job, recorded.segment));
         let board = board.ok_or_else(|| {
             Failure::internal("this member does not have the segment's steps yet")
         })?;

@@ -69,6 +69,8 @@ async fn follow(
     complaints: &link::Complaints<'_>,
 ) -> Result<Infallible, Interruption> {
     let job = trainer.job;
+    // The previous board's memory is freed before this one's is allocated.
+    trainer.keep_board(None);
     // The optimiser's state has two numbers per parameter, two per tensor and a short header.
     let bytes_max = 16 * (task.context.spec.parameters() + 1);
     let checkpoint = match start {
@@ -86,6 +88,7 @@ async fn follow(
         round,
         (files, job.cipher.clone()),
     ));
+    trainer.keep_board(Some(&board));
     let (initial, prepared) = (trainer.initial_weights(), Arc::clone(&board));
     let ram_bytes = job.env.ram_bytes;
     let fork = trainer.compute(move |run, model, _| {
@@ -111,7 +114,7 @@ async fn follow(
         ended = foreground => ended?,
         ended = background => ended?,
         ended = link::run(job, &board, complaints) => ended,
-        ended = report_checkpoints(job, &board, reports) => ended,
+        ended = report_checkpoints(trainer, &board, reports) => ended,
     }
 }
 
@@ -127,11 +130,13 @@ fn takes_turns(spec: &TrainingSpec, ram_bytes: u64) -> bool {
 
 /// Stores the excerpt of each evaluated checkpoint on a quorum, and then reports the checkpoint.
 async fn report_checkpoints(
-    job: &Job,
+    trainer: &ModelHandle<'_>,
     board: &Board,
     mut evaluated: mpsc::UnboundedReceiver<Evaluated>,
 ) -> Result<Infallible, Interruption> {
+    let job = trainer.job;
     while let Some(Evaluated { report, excerpt_hash, excerpt }) = evaluated.recv().await {
+        trainer.files().check().await?;
         job.artifacts.deliver(&excerpt_hash, excerpt.into()).await.map_err(Failure::internal)?;
         let done_e6 = u64::from(report.round) * u64::from(ALL_E6) / u64::from(board.spec().rounds);
         job.report(report.round, Kind::CheckpointReached(report.into()), None, done_e6 as u32)
@@ -159,6 +164,8 @@ pub(in crate::run) async fn check(job: &Job, task: &Check) -> Result<(), Failure
         }
         boards.changed().await.map_err(|_| Failure::Stopped)?;
     };
+    let files = job.env.trainings.loaded().as_ref().map(|loaded| Arc::clone(&loaded.files));
+    files.ok_or(Failure::Stopped)?.check().await?;
     job.report(0, Kind::SharesChecked(report), None, ALL_E6).await
 }
 

@@ -8,6 +8,7 @@ use crate::{
     config::Models,
     coordinators::Coordinators,
     identity::{IdentityError, create_private_dir},
+    run::checked_files::CheckedFiles,
 };
 use matrixai_files::{ORDINARY, Survives, replace};
 use matrixai_hub::{Hub, HubError};
@@ -43,12 +44,18 @@ pub(super) struct LoadedModel {
     /// The model's initial weights, which form checkpoint 0.
     pub(super) initial_weights: Arc<[f32]>,
     pub(super) model: Mutex<Transformer>,
+    /// The files from which the model reads its weights.
+    pub(super) files: Arc<CheckedFiles>,
+    /// The board of the latest lease of a step-synchronous job. A paused machine has lost that lease,
+    /// and still needs its steps for a dispute.
+    pub(super) board: Mutex<Option<Arc<Board>>>,
 }
 
 impl LoadedModel {
-    /// Whether the model's GPU has failed. A model that is in use counts as sound.
+    /// Whether the model's GPU has failed or its files are damaged. A GPU that is in use counts as sound.
     pub(super) fn has_failed(&self) -> bool {
-        self.model.try_lock().is_ok_and(|model| model.device_failure().is_some())
+        self.files.are_damaged()
+            || self.model.try_lock().is_ok_and(|model| model.device_failure().is_some())
     }
 }
 
@@ -121,6 +128,11 @@ impl TrainingStore {
 
     pub(super) fn loaded(&self) -> MutexGuard<'_, Option<Arc<LoadedModel>>> {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the board of the latest lease of a step-synchronous job, even if that has ended.
+    pub(super) fn latest_board(&self) -> Option<Arc<Board>> {
+        self.loaded().as_ref()?.board.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Maps a verified file of a base model, downloading it if necessary. This call blocks.

@@ -2,12 +2,13 @@
 //! computation on it goes through this handle.
 
 use super::shards::ShardFetcher;
+use super::steps::board::Board;
 use super::store::{LoadedModel, ledger_job};
 use crate::{
     artifacts::blocking,
     compute::micros,
     hardware,
-    run::{failure::Failure, job::Job},
+    run::{checked_files::CheckedFiles, failure::Failure, job::Job},
     throttle::Pacer,
 };
 use matrixai_hub::HubError;
@@ -57,6 +58,16 @@ impl<'a> ModelHandle<'a> {
 
     pub(super) fn initial_weights(&self) -> Arc<[f32]> {
         Arc::clone(&self.loaded.initial_weights)
+    }
+
+    /// Returns the model's files, which must be checked between computing a result and reporting it.
+    pub(super) fn files(&self) -> &Arc<CheckedFiles> {
+        &self.loaded.files
+    }
+
+    /// Keeps a lease's board for as long as the model is loaded, in place of the previous one.
+    pub(super) fn keep_board(&self, board: Option<&Arc<Board>>) {
+        *self.loaded.board.lock().unwrap_or_else(PoisonError::into_inner) = board.cloned();
     }
 
     pub(super) fn initial_checkpoint(&self) -> LanguageCheckpoint {
@@ -115,16 +126,18 @@ impl<'a> ModelHandle<'a> {
         self.cpu_us.swap(0, Ordering::Relaxed)
     }
 
+    /// Computes a segment, and checks the files from which it was computed.
     pub(super) async fn segment(
         &self,
         start: Arc<Weights>,
         round: u32,
         v: u32,
     ) -> Result<Segment, Failure> {
-        self.compute(move |course, model, pacer| {
+        let segment = self.compute(move |course, model, pacer| {
             segment::run(course, model, start.as_slice(), (round, v), pacer).ok()
-        })
-        .await
+        });
+        let segment = segment.await?;
+        self.files().check().await.map(|()| segment)
     }
 
     /// Stores an artifact locally until the ledger's verdict on the training job, and returns its
@@ -177,6 +190,7 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     };
     let (context, device) = (Arc::clone(context), job.env.devices.for_models());
     let build = move || {
+        let files = CheckedFiles::new(base.iter().chain(&adapter).cloned());
         let tokens = TokenDataset::parse(&data, &language).map_err(Failure::bad_data)?;
         let seed = TrainingRun::new(&context, &tokens).weights_seed();
         let model = Transformer::from_files(
@@ -193,6 +207,8 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
             tokens,
             initial_weights,
             model: Mutex::new(model.on_device(&device)?),
+            files,
+            board: Mutex::default(),
         })
     };
     job.compute(|_| Some(build())).await?.0

@@ -12,6 +12,7 @@ use crate::{
 use matrixai_answers::{convert::token_ids, evidence, hashes::reported_answers};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, verification::AnswerOpening};
+use std::sync::Arc;
 use tonic::Code;
 
 /// The result of repeating an answer.
@@ -31,7 +32,11 @@ pub(in crate::run) async fn run(
 ) -> Result<(), Failure> {
     let (id, number, attempt) = (check.job.to_vec(), check.check, check.attempt);
     let mut report = v1::AnswerChecked { job: id, check: number, attempt, ..Default::default() };
-    let finding = match recompute(job, models, check).await {
+    let mut recomputed = recompute(job, models, check).await;
+    if matches!(recomputed, Err(Failure::DamagedFile)) {
+        recomputed = recompute(job, models, check).await;
+    }
+    let finding = match recomputed {
         Ok(Some(Recomputed { opening, path, cpu_us, is_misbilled })) => {
             report.cpu_us = cpu_us;
             if !is_misbilled
@@ -101,6 +106,11 @@ async fn recompute(
         (model.all_layers(), v1::SequenceInput { start, tokens, ..Default::default() }, path)
     };
     let session = models.session(job, &fetched, layers, ModelUse::Checking).await?;
+    let files = Arc::clone(&session.files);
     let (completed, cpu_us) = session.complete(input).await?;
+    // A confirmation from damaged weights is impossible, and would risk nothing.
+    if !commitment.is_opened_by(task, &completed.opening, &path) {
+        files.check().await?;
+    }
     Ok(Some(Recomputed { opening: completed.opening, path, cpu_us, is_misbilled }))
 }

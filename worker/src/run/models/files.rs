@@ -10,7 +10,7 @@ use crate::{
 use matrixai_answers::{ModelFiles, ModelShape, PinnedModel, text::TextProcess};
 use matrixai_model::WeightFile;
 use matrixai_proto::{envelope::random, v1};
-use matrixai_protocol::{Hash, Sha256, language::ModelFile};
+use matrixai_protocol::{Hash, Sha256, language::ModelFile, sha256};
 use prost::Message as _;
 use std::{
     fs::{self, File},
@@ -74,7 +74,11 @@ async fn sparse_file(
     let path = directory.join(hex::encode(name.finish()));
     let touched = File::open(&path).and_then(|cached| cached.set_modified(SystemTime::now()));
     if let Ok(mapped) = touched.and_then(|()| WeightFile::map(&path)) {
-        return Ok(mapped);
+        let (cached, wanted) = (mapped.clone(), pieces.iter().map(|of| (*of).clone()).collect());
+        if blocking(move || has_pieces(&cached, wanted)).await {
+            return Ok(mapped);
+        }
+        tracing::warn!(path = %path.display(), "a cached stage is corrupt; downloading it again");
     }
     let needed = pieces.iter().map(|piece| piece.bytes).sum();
     let (room, length) = (job.env.trainings.model_cache_bytes().saturating_sub(needed), file.bytes);
@@ -91,6 +95,31 @@ async fn sparse_file(
     }
     let mapped = WeightFile::map(&partial.path).map_err(Failure::internal)?;
     fs::rename(&partial.path, path).map(|()| mapped).map_err(Failure::internal)
+}
+
+/// Returns whether a sparse file has these pieces with their hashes.
+fn has_pieces(file: &WeightFile, pieces: Vec<v1::ModelPiece>) -> bool {
+    pieces.into_iter().all(|piece| {
+        file.bytes().get(range_of(&piece)).is_some_and(|bytes| piece.sha256 == sha256(&[bytes]))
+    })
+}
+
+fn range_of(piece: &v1::ModelPiece) -> Range<usize> {
+    piece.offset as usize..(piece.offset + piece.bytes) as usize
+}
+
+/// Returns the parts of a model's files from which a range of its layers reads. The holes of a sparse
+/// file are left out, because reading them would fill the page cache with zeros.
+pub(super) fn weights_in_use(
+    files: &ModelFiles,
+    model: &PinnedModel,
+    layers: &Range<u32>,
+) -> Vec<WeightFile> {
+    let pieces = model
+        .pieces_of(layers)
+        .map(|piece| files.weights[piece.file as usize].slice(range_of(piece)));
+    let whole = files.weights.iter().filter(|_| model.pieces.is_empty());
+    whole.chain(&files.merged_adapter).chain(&files.adapter).cloned().chain(pieces).collect()
 }
 
 async fn fetch_piece(

@@ -1,7 +1,12 @@
 //! Drives a loaded model under the worker's CPU limit, for any number of sessions. The sequences of
 //! all sessions share its forward passes.
 
-use crate::{cancel::Cancel, compute::Compute, run::failure::Failure, throttle::Pacer};
+use crate::{
+    cancel::Cancel,
+    compute::Compute,
+    run::{checked_files::CheckedFiles, failure::Failure},
+    throttle::Pacer,
+};
 use futures::future::OptionFuture;
 use matrixai_answers::{Completed, Processor, Progress};
 use matrixai_devices::DeviceError;
@@ -19,6 +24,9 @@ const SLICE: Duration = Duration::from_millis(200);
 const INBOX_MAX: usize = 256;
 /// A sequence's id in the processor has its session's number above this many bits of its own id.
 const ID_BITS: u32 = 32;
+/// A streamed answer cannot wait for a check of the model's files, so checks between forward passes take
+/// at most one part in this many of the time.
+const CHECKING_SHARE: u32 = 100;
 
 /// The handle of a loaded model. The model is unloaded once this and all sessions are dropped.
 #[derive(Debug)]
@@ -27,6 +35,7 @@ pub(in crate::run) struct ModelRunner {
     capacity: u64,
     sessions: u64,
     failure: Arc<OnceLock<DeviceError>>,
+    files: Arc<CheckedFiles>,
     turn: Arc<Mutex<()>>,
 }
 
@@ -56,6 +65,8 @@ pub(in crate::run) struct ModelSession {
     /// The lock under which a stage completes one sequence at a time.
     turn: Arc<Mutex<()>>,
     failure: Arc<OnceLock<DeviceError>>,
+    /// The model's files, which a user should check before it reports a result.
+    pub(in crate::run) files: Arc<CheckedFiles>,
     /// See [`Processor::capacity`].
     pub(in crate::run) capacity: u64,
 }
@@ -66,23 +77,30 @@ struct Driven {
     inbox: mpsc::Receiver<Submission>,
     sessions: BTreeMap<u64, mpsc::UnboundedSender<StepOutput>>,
     uncharged_us: u64,
+    files: Arc<CheckedFiles>,
     /// The failure of the GPU for which the model has stopped.
     failure: Arc<OnceLock<DeviceError>>,
 }
 
 impl ModelRunner {
-    pub(super) fn start(processor: Processor, compute: Compute) -> Self {
+    pub(super) fn start(processor: Processor, files: Arc<CheckedFiles>, compute: Compute) -> Self {
         let ((sender, inbox), capacity) = (mpsc::channel(INBOX_MAX), processor.capacity());
-        let (sessions, failure) = (BTreeMap::new(), Arc::default());
-        let driven =
-            Driven { processor, inbox, sessions, uncharged_us: 0, failure: Arc::clone(&failure) };
+        let failure = Arc::default();
+        let driven = Driven {
+            processor,
+            inbox,
+            sessions: BTreeMap::new(),
+            uncharged_us: 0,
+            files: Arc::clone(&files),
+            failure: Arc::clone(&failure),
+        };
         tokio::spawn(drive(driven, compute));
-        Self { inbox: sender, capacity, sessions: 0, failure, turn: Arc::default() }
+        Self { inbox: sender, capacity, sessions: 0, failure, files, turn: Arc::default() }
     }
 
-    /// Whether the model's GPU has failed, so that the model must be loaded again.
+    /// Whether the model's GPU has failed or its files are damaged, so that it must be loaded again.
     pub(super) fn has_stopped(&self) -> bool {
-        self.failure.get().is_some()
+        self.failure.get().is_some() || self.files.are_damaged()
     }
 
     /// Returns a new session, and a future that completes when the session has been dropped.
@@ -97,7 +115,8 @@ impl ModelRunner {
             woken.send(Submission { session: number, replies: watched, inputs: vec![] }).await.ok();
         };
         let (turn, failure) = (Arc::clone(&self.turn), Arc::clone(&self.failure));
-        (ModelSession { number, inbox, sender, outputs, turn, failure, capacity }, ended)
+        let files = Arc::clone(&self.files);
+        (ModelSession { number, inbox, sender, outputs, turn, failure, files, capacity }, ended)
     }
 }
 
@@ -109,6 +128,9 @@ impl ModelSession {
     }
 
     fn stop_reason(&self) -> Failure {
+        if self.files.are_damaged() {
+            return Failure::DamagedFile;
+        }
         self.failure.get().cloned().map_or(Failure::Stopped, Failure::from)
     }
 
@@ -183,6 +205,10 @@ impl Driven {
                 self.processor.confirm().map_err(|error| self.failure.set(error)).ok();
                 return None;
             };
+            let has_ended = progress.iter().any(|progress| progress.end.is_some());
+            if has_ended && !self.files.were_recently_intact(CHECKING_SHARE) {
+                return None;
+            }
             self.uncharged_us += pacer.take_cpu_us();
             self.distribute(progress);
         }

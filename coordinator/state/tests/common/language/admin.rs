@@ -85,6 +85,9 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "disagreement" => Kind::SetDisagreement(v1::SetDisagreement {
             policy: args.required("policy").to_owned(),
         }),
+        "pardon" => Kind::PardonMachine(v1::PardonMachine {
+            machine: world.machine(args.required("machine")).0.into(),
+        }),
         "outage" => Kind::SetDisputeOutage(v1::SetDisputeOutage {
             outage_s: args.number("seconds", 0) as u32,
         }),

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! m1: capacity containers=none disputes=yes        # declares that the machine plays
-//! bob: dispute job=j task=3 bond=1MAI              # or segment=, checkpoint=, or by= as in `sample`
+//! bob: dispute job=j task=3 bond=1MAI              # or segment=, checkpoint=, vindicated=, or by= as in `sample`
 //! dispute d 0                                      # names the newest dispute (1: the one before it)
 //! m1: play dispute=d                               # `round` defaults to the current round
 //! n1: judge dispute=d finding=narrowed last=yes    # `hearing` defaults to the current hearing
 //! majority: judge dispute=d wrong=defender         # the default finding is "decided"
+//! n1: evidence_space full=yes                      # the coordinator cannot store evidence
 //! game d wrong=challenger                          # the parties move, and a majority judges
 //! see dispute d stage=closed verdict=challenger_lost defender=m1 challenger=m2
 //! ```
@@ -32,6 +33,7 @@ pub(super) fn command(world: &World, signer: &str, verb: &str, args: &Args<'_>) 
             let claim = (number("segment").map(Claim::Segment))
                 .or(number("checkpoint").map(|round| Claim::Checkpoint(round as u32)))
                 .or(number("task").map(|task| Claim::Task(task as u32)))
+                .or(args.get("vindicated").map(|name| Claim::Vindicated(world.named(name).into())))
                 .or(args.get("by").map(|_| Claim::Streamed(verification::sample(world, args))));
             Kind::OpenDispute(
                 v1::OpenDispute {
@@ -42,6 +44,9 @@ pub(super) fn command(world: &World, signer: &str, verb: &str, args: &Args<'_>) 
                 .into(),
             )
         }
+        "evidence_space" => Kind::ReportEvidenceSpace(v1::ReportEvidenceSpace {
+            is_full: args.required("full") == "yes",
+        }),
         "play" => {
             let round = current().map_or(0, |row| row.rounds.len().saturating_sub(1));
             Kind::PlayDispute(v1::PlayDispute {
@@ -127,6 +132,10 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("rounds", row.rounds.len().to_string()),
         ("cost", row.cost.to_string()),
         ("paid", row.paid.to_string()),
+        (
+            "escrow",
+            world.state.escrow(row.id).map_or("none".to_owned(), |of| of.total().to_string()),
+        ),
         ("refund", row.refund.to_string()),
     ])
 }

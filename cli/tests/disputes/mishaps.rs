@@ -1,0 +1,91 @@
+//! An honest machine loses nothing to a pause, a full store or a damaged file.
+
+use super::{Market, accomplice::Forger};
+use crate::{
+    cheating::status,
+    harness::{
+        Cluster,
+        machine::{Behaviour, Machine},
+        until,
+    },
+    inference::{INFER, cached_model, random_model},
+    language_models::buyer,
+};
+use matrixai_proto::v1::{assignment::Task, command::Kind};
+use std::{fs, io::Write as _, sync::Arc};
+use tokio::sync::Semaphore;
+
+/// The limit of the store and its reserve for evidence, in bytes.
+const STORE_BYTES: usize = 4 << 20;
+
+/// A forger that waits for a permit before it moves, and then first uploads more evidence than the
+/// reserve holds.
+struct Delayed(Forger, Arc<Semaphore>);
+
+impl Behaviour for Delayed {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
+        self.0.respond(machine, task).await
+    }
+
+    async fn before_move(&self, machine: &Machine, dispute: &[u8]) {
+        if self.1.acquire().await.is_ok() {
+            self.1.close();
+            machine.store_for(dispute.to_vec(), vec![0; 2 * STORE_BYTES]).await;
+        }
+    }
+}
+
+#[test]
+fn a_paused_verifier_convicts_a_forger_although_the_store_is_full_and_a_pardon_readmits_it() {
+    let config =
+        format!("[artifacts]\nbytes_max = {STORE_BYTES}\nevidence_bytes = {STORE_BYTES}\n");
+    let mut market = Market::on(Cluster::builder().config(&config), &["0.3"; 2], 2);
+    // The forger's clock must outlast the filling of the store.
+    market.cluster.run(&["admin", "outage", "600", "--key", "operator.key"]);
+    let release = Arc::new(Semaphore::new(0));
+    market.script(1, Delayed(Forger::of_round(0), Arc::clone(&release)));
+    let (cluster, job) = (&market.cluster, market.submit_table(1, 0));
+    cluster.wait_for_event("job.disputed", &hex::encode(&job));
+    cluster.run(&["worker", "pause", "--now", "--data", "worker-1/data"]);
+    cluster.until("the verifier is offline", |_| status(cluster, &market.machine(0)) == "offline");
+    let refused = (6..22).rev().filter(|power| {
+        fs::write(cluster.home.path().join("filler"), vec![1; 1 << power]).unwrap();
+        buyer(cluster, "artifact put filler").is_err()
+    });
+    assert!(refused.count() > 0, "the store is not full");
+
+    release.add_permits(1);
+    let nobody = hex::encode([0; 20]);
+    cluster.wait_for_event("disputes.stalled", &nobody);
+    market.assert_bisected(&market.assert_lost(1));
+    assert_eq!(status(cluster, &market.machine(0)), "offline");
+    market.assert_unharmed(0);
+    let log = cluster.home.path().join("worker-1/log.txt");
+    until("the verdict is logged", || {
+        fs::read_to_string(&log).unwrap().contains("has its verdict")
+    });
+    let closed = cluster.follow(&job, "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(closed.shares[0].forfeiture, "proven_wrong");
+
+    let forger = market.machine(1);
+    cluster.run(&["admin", "pardon", &forger, "--key", "operator.key"]);
+    cluster.run(&["offer", "make", &forger, "--price", "0.4", "--key", "trainer-2.key"]);
+    cluster.wait_for_event("disputes.resumed", &nobody);
+}
+
+#[test]
+fn a_model_that_is_damaged_in_use_gives_no_false_answer() {
+    let market = Market::new(&["0.1"], 200);
+    let cluster = &market.cluster;
+    let submitted =
+        buyer(cluster, &format!("{INFER} --out answers --machines 1 --detach")).unwrap();
+    let job = hex::decode(submitted["market"]["jobs"][0].as_str().unwrap()).unwrap();
+    cluster.follow(&job, "the machine answers", |job| job.array.iter().any(|array| array.done > 0));
+    let mut model = fs::File::options().write(true).open(cached_model(cluster, 0)).unwrap();
+    model.write_all(&random_model(2)).unwrap();
+    buyer(cluster, "infer --out answers").unwrap();
+    buyer(cluster, "proof verify answers --all").unwrap();
+    let log = fs::read_to_string(cluster.home.path().join("worker-1/log.txt")).unwrap();
+    assert!(log.contains("has changed while it was in use"), "{log}");
+    market.assert_unharmed(0);
+}
