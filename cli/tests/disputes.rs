@@ -24,14 +24,14 @@ use crate::{
     steps::liar::FalseChecks,
     verified::{ECHO, compile, liar::FalseResults},
 };
-use accomplice::{Forger, Slanderer};
+use accomplice::{Forger, Held, Slanderer};
 use matrixai_proto::v1::Job;
 use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead as _, BufReader},
     process::Stdio,
-    sync::Arc,
+    sync::{Arc, mpsc},
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -349,8 +349,17 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
         assert_eq!(dispute["id"], market.assert_lost(liar)["id"]);
     };
 
-    market.script(1, Forger::of_round(2));
-    let settled = market.train_table(1, 0);
+    // A segment is paid by the ledger's clock, which may not tick at all during so small a training.
+    let ((received, has_task), release) = (mpsc::channel(), Arc::new(Semaphore::new(0)));
+    let behaviour = Forger::of_round(2);
+    market.script(1, Held { behaviour, received, release: Arc::clone(&release) });
+    let id = market.submit_table(1, 0);
+    has_task.recv().unwrap();
+    let now_ms = |cluster: &Cluster| cluster.status(0)["now_ms"].as_u64().unwrap();
+    let held_ms = now_ms(&market.cluster);
+    market.cluster.until("the ledger's clock has advanced", |of| now_ms(of) > held_ms + 500);
+    release.add_permits(1);
+    let settled = market.cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
     assert_eq!(settled.state, "settled", "{}", settled.reason);
     let job = hex::encode(settled.id);
     buyer(&market.cluster, &format!("proof make table --job {job}")).unwrap();

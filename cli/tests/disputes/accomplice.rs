@@ -12,7 +12,11 @@ use matrixai_training::{
     throttle::unthrottled,
     weights::Weights,
 };
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, mpsc::Sender},
+};
+use tokio::sync::Semaphore;
 
 /// A verifier that contradicts every replayed segment and every sampled answer.
 pub(super) struct Slanderer;
@@ -154,4 +158,22 @@ async fn load(machine: &Machine, wire: v1::TrainingContext) -> Option<(Context, 
 
 async fn weights(machine: &Machine, context: &Context, hash: &[u8]) -> Option<Weights> {
     Weights::from_bytes(&context.spec, &machine.fetch(&context.job, hash).await?).ok()
+}
+
+/// A machine that announces its first training task, and holds it until it gets a permit.
+pub(super) struct Held<B> {
+    pub(super) behaviour: B,
+    pub(super) received: Sender<()>,
+    pub(super) release: Arc<Semaphore>,
+}
+
+impl<B: Behaviour> Behaviour for Held<B> {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
+        if matches!(task, Task::Train(_)) && !self.release.is_closed() {
+            self.received.send(()).unwrap();
+            self.release.acquire().await.unwrap().forget();
+            self.release.close();
+        }
+        self.behaviour.respond(machine, task).await
+    }
 }

@@ -1,6 +1,11 @@
-//! An honest machine loses nothing to a pause, a full store or a damaged file.
+//! An honest machine loses nothing to a pause, a full store or a damaged file, and regains what an outage
+//! has cost it.
 
-use super::{Market, accomplice::Forger};
+use super::{
+    Market,
+    accomplice::{Forger, Slanderer},
+    assert_convicted,
+};
 use crate::{
     cheating::status,
     harness::{
@@ -12,17 +17,17 @@ use crate::{
     language_models::buyer,
 };
 use matrixai_proto::v1::{assignment::Task, command::Kind};
+use serde_json::Value;
 use std::{fs, io::Write as _, sync::Arc};
 use tokio::sync::Semaphore;
 
 /// The limit of the store and its reserve for evidence, in bytes.
 const STORE_BYTES: usize = 4 << 20;
 
-/// A forger that waits for a permit before it moves, and then first uploads more evidence than the
-/// reserve holds.
-struct Delayed(Forger, Arc<Semaphore>);
+/// A machine that waits for a permit before its first move, and then uploads this many bytes of evidence.
+struct Delayed<B>(B, Arc<Semaphore>, usize);
 
-impl Behaviour for Delayed {
+impl<B: Behaviour> Behaviour for Delayed<B> {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         self.0.respond(machine, task).await
     }
@@ -30,7 +35,7 @@ impl Behaviour for Delayed {
     async fn before_move(&self, machine: &Machine, dispute: &[u8]) {
         if self.1.acquire().await.is_ok() {
             self.1.close();
-            machine.store_for(dispute.to_vec(), vec![0; 2 * STORE_BYTES]).await;
+            machine.store_for(dispute.to_vec(), vec![0; self.2]).await;
         }
     }
 }
@@ -43,7 +48,7 @@ fn a_paused_verifier_convicts_a_forger_although_the_store_is_full_and_a_pardon_r
     // The forger's clock must outlast the filling of the store.
     market.cluster.run(&["admin", "outage", "600", "--key", "operator.key"]);
     let release = Arc::new(Semaphore::new(0));
-    market.script(1, Delayed(Forger::of_round(0), Arc::clone(&release)));
+    market.script(1, Delayed(Forger::of_round(0), Arc::clone(&release), 2 * STORE_BYTES));
     let (cluster, job) = (&market.cluster, market.submit_table(1, 0));
     cluster.wait_for_event("job.disputed", &hex::encode(&job));
     cluster.run(&["worker", "pause", "--now", "--data", "worker-1/data"]);
@@ -87,5 +92,32 @@ fn a_model_that_is_damaged_in_use_gives_no_false_answer() {
     buyer(cluster, "proof verify answers --all").unwrap();
     let log = fs::read_to_string(cluster.home.path().join("worker-1/log.txt")).unwrap();
     assert!(log.contains("has changed while it was in use"), "{log}");
+    market.assert_unharmed(0);
+}
+
+#[test]
+fn a_provider_that_returns_after_losing_by_silence_convicts_the_liar_and_is_vindicated() {
+    let mut market = Market::new(&["0.3"; 2], 2);
+    let release = Arc::new(Semaphore::new(0));
+    // The clocks then hold only the allowance for each round.
+    market.cluster.run(&["admin", "outage", "0s", "--key", "operator.key"]);
+    market.script(1, Delayed(Slanderer, Arc::clone(&release), 1));
+    let job = hex::encode(market.submit_table(0, 1));
+    market.cluster.wait_for_event("job.disputed", &job);
+    market.cluster.workers[0].kill();
+    release.add_permits(1);
+    market.cluster.wait_for_event("job.dispute_ended", &job);
+    let disputes = market.cluster.run(&["dispute", "list", "--machine", &market.machine(0)]);
+    let is_silent = |of: &&Value| of["defender"]["silent"] == true;
+    let lost = disputes.as_array().unwrap().iter().find(is_silent).expect("a verdict by silence");
+    let reopen = format!("dispute reopen {}", lost["id"].as_str().unwrap());
+    let (_, message) = buyer(&market.cluster, &reopen).unwrap_err();
+    assert!(message.contains("needs no new challenge"), "{message}");
+
+    market.cluster.workers[0].restart();
+    assert_convicted(&market.cluster, &market.machine(1));
+    market.cluster.wait_for_event("job.vindicated", &job);
+    let (code, message) = buyer(&market.cluster, &reopen).unwrap_err();
+    assert!(code == 1 && message.contains("the recomputed result is correct"), "{message}");
     market.assert_unharmed(0);
 }
