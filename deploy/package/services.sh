@@ -43,6 +43,7 @@ ip link add nowhere up type dummy && ip address add 192.0.2.2/24 dev nowhere && 
 test "$(boxed 'hostname; ls /sys/class/net | wc -l' --internet | xargs)" = "job 2"
 test "$(boxed 'dd if=/dev/zero of=/dev/null bs=300M count=1' --memory 32MiB 2>&1 | grep -c 'more memory')" = 1
 test "$(boxed 'cat /sys/fs/cgroup/memory.max' --memory 32MiB)" = $(((32 + 64) << 20))
+boxed 'grep -w cpu /sys/fs/cgroup/cgroup.controllers && grep ^[0-9] /sys/fs/cgroup/cpu.max'
 boxed 'sleep 8' --detach
 until_it_holds grep -rqx --include pids.max 4096 /sys/fs/cgroup/system.slice/matrixai-worker.service
 

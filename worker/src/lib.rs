@@ -61,6 +61,7 @@ pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
 pub use mesh::relay_route;
 pub use ready::{READY_FILE, Ready};
+pub use run::prepare_shared_cgroup;
 pub use throttle::{LimitError, limit, set_limit};
 
 use artifacts::{Artifacts, Cache};

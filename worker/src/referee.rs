@@ -45,6 +45,9 @@ fn find() -> io::Result<DisputeFinding> {
     let dispute = v1::Dispute::decode(receive()?.as_slice())?;
     let case = dispute.case.unwrap_or_default();
     rustix::process::nice(NICE)?;
+    // When memory runs out, the kernel must kill this process and not its coordinator. A sandbox may
+    // forbid the write.
+    std::fs::write("/proc/self/oom_score_adj", "1000").ok();
     lower_limit(Resource::Core, 0)?;
     if let Some(Claim::Task(claim)) = &case.claim {
         lower_limit(Resource::Data, TASK_BYTES_MAX)?;

@@ -5,6 +5,7 @@
 
 mod array;
 pub(crate) use array::buckets::rules as bucket_rules;
+pub use array::limits::prepare_shared_cgroup;
 mod blocks;
 mod checked_files;
 mod dispute;

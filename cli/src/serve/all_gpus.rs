@@ -96,6 +96,7 @@ pub(super) fn members(
 /// Runs this command once for each GPU, and passes termination signals on. If one worker fails, the
 /// others end with this process.
 pub(super) fn supervise(members: &[Member]) -> Result<()> {
+    matrixai_worker::prepare_shared_cgroup();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
         .and_then(|runtime| runtime.block_on(run_all(members)))

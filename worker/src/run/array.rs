@@ -43,7 +43,7 @@ mod inference;
 mod inputs;
 mod launcher_pool;
 pub(super) mod leases;
-mod limits;
+pub(super) mod limits;
 mod lines;
 pub(super) mod listed_files;
 pub(super) mod live_output;

@@ -2,8 +2,11 @@
 //! the cores allotted to tasks, most of the memory and half of the process IDs, and each task gets
 //! no more memory than its job requested. Without cgroups, programs are not limited.
 
+mod delegation;
+
 use super::outcome::{append_stderr, succeeded};
 use crate::launcher::SIGNALLED;
+use delegation::delegating_cgroup;
 use matrixai_proto::v1::TaskRecord;
 use std::{
     fs, io,
@@ -32,6 +35,7 @@ pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
 /// helper.
 const CONTAINER_BYTES: u64 = 64 << 20;
 const PROCESSES: &str = "pids.max";
+const CPU_MAX: &str = "cpu.max";
 
 /// The cgroup that contains all tasks' programs, if one could be created.
 #[derive(Debug, Clone)]
@@ -73,6 +77,17 @@ pub(super) struct LauncherCgroup {
     bytes: u64,
     /// The number of OOM kills seen in this cgroup so far.
     oom_kills: u64,
+}
+
+/// Prepares the cgroup v2 of a process that is about to start several workers. They could not do that
+/// themselves, because none of them is alone in it.
+pub fn prepare_shared_cgroup() {
+    let (root, own) =
+        (Path::new(ROOT), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+    if let Some(group) = group_of(&own, "").filter(|_| root.join("cgroup.controllers").exists()) {
+        // Each worker reports it if its programs cannot be limited.
+        delegating_cgroup(root, group).ok();
+    }
 }
 
 impl Limits {
@@ -126,6 +141,10 @@ impl Limits {
                 if limit.exists() {
                     fs::write(limit, maximum.to_string())?;
                 }
+                // A container sees only its own cgroup, by whose quota runtimes size their thread pools.
+                if let Ok(quota) = fs::read_to_string(all.memory.join(CPU_MAX)) {
+                    fs::write(group.dir.join(CPU_MAX), quota).ok();
+                }
             }
             let groups = all.others.iter().chain([&group.dir]).chain(&group.pids_dir);
             groups
@@ -159,8 +178,11 @@ impl ProgramsCgroup {
         let memory = create_cgroup("memory")?;
         let all = if is_v2 {
             fs::write(memory.join("cgroup.subtree_control"), "+memory")?;
-            // The `pids` cgroup controller may be unavailable.
-            fs::write(memory.join("cgroup.subtree_control"), "+memory +pids").ok();
+            // These controllers may be unavailable. A JVM ignores its container's memory limit unless
+            // the container has the `cpu` controller too.
+            for controller in ["+pids", "+cpu"] {
+                fs::write(memory.join("cgroup.subtree_control"), controller).ok();
+            }
             Self { memory, others: Vec::new(), files: &V2, next_number: AtomicU64::new(0) }
         } else {
             // The memory limit applies even if the `cpu` and `pids` cgroup controllers are
@@ -184,7 +206,7 @@ impl ProgramsCgroup {
         let processes = processes.unwrap_or(1u64 << 15) / 2;
         for dir in all.others.iter().chain([&all.memory]) {
             let limits = [
-                ("cpu.max", format!("{quota_us} {PERIOD_US}")),
+                (CPU_MAX, format!("{quota_us} {PERIOD_US}")),
                 ("cpu.cfs_quota_us", quota_us.to_string()),
                 (PROCESSES, processes.to_string()),
             ];
@@ -309,59 +331,6 @@ fn remove_stale(parent: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the cgroup v2 parent for the programs' cgroup: this process's own, or the nearest
-/// ancestor that can delegate controllers. Only root can use an ancestor, which it needs when it
-/// shares a cgroup with its shell. The search never escapes a cgroup that has its own limit.
-fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
-    let own = root.join(own);
-    let mut refused = None;
-    for group in own.ancestors().take_while(|group| group.starts_with(root)) {
-        match enable_controllers(group) {
-            Ok(()) => return Ok(group.to_owned()),
-            Err(error) => refused = refused.or(Some(error)),
-        }
-        let limited = |file: &str| {
-            fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"))
-        };
-        if limited("memory.max") || limited("cpu.max") {
-            break;
-        }
-    }
-    Err(refused.unwrap_or_else(|| io::Error::other("this process has no cgroup")))
-}
-
-/// Enables a v2 cgroup's controllers for its children. That requires the cgroup to have no
-/// processes, so this process moves to a child cgroup if it is the only member, as a service with a
-/// delegated cgroup is.
-fn enable_controllers(group: &Path) -> io::Result<()> {
-    let has = fs::read_to_string(group.join("cgroup.controllers"))?;
-    let has = |limits: &&str| has.split_whitespace().any(|name| name == *limits);
-    if !has(&"memory") {
-        return Err(io::Error::other(format!(
-            "memory cannot be limited below {}",
-            group.display()
-        )));
-    }
-    // A write to `cgroup.subtree_control` enables either all of the listed controllers or none.
-    let wanted: Vec<String> = ["cpu", "memory", "pids"]
-        .iter()
-        .filter(|limits| has(limits))
-        .map(|name| format!("+{name}"))
-        .collect();
-    let enable_controllers = || fs::write(group.join("cgroup.subtree_control"), wanted.join(" "));
-    let Err(error) = enable_controllers() else { return Ok(()) };
-    let own = process::id().to_string();
-    if error.kind() != io::ErrorKind::ResourceBusy
-        || fs::read_to_string(group.join("cgroup.procs"))?.trim() != own
-    {
-        return Err(error);
-    }
-    let leaf = group.join("worker");
-    fs::create_dir(&leaf)?;
-    fs::write(leaf.join("cgroup.procs"), own)?;
-    enable_controllers()
-}
-
 fn oom_kill_count(events: &str) -> u64 {
     let count = events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok());
     count.unwrap_or(0)
@@ -455,6 +424,20 @@ mod tests {
             ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 0).is_err(),
             "the process has no v2 cgroup"
         );
+    }
+
+    #[test]
+    fn a_container_sees_the_cpu_quota_of_all_programs() {
+        let root = system(&["service"]);
+        for group in ["", "service"] {
+            fs::write(root.path().join(group).join("cgroup.controllers"), "cpu memory").unwrap();
+        }
+        let all = ProgramsCgroup::create(root.path(), "0::/service\n", 3, 1_600).unwrap();
+        assert_eq!(read_file(&all.memory, "cgroup.subtree_control"), "+cpu", "the last write");
+        // The kernel would have created this file, and `create` would have filled it.
+        fs::write(all.memory.join(CPU_MAX), "300000 100000").unwrap();
+        let container = Limits(Some(Arc::new(all))).group(77, Some(4_096)).unwrap();
+        assert_eq!(read_file(&container.dir, CPU_MAX), "300000 100000");
     }
 
     #[test]
