@@ -205,11 +205,10 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
         assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
         assert_eq!(market.cluster.run(&["proof", "verify", out])["holds"], true);
     };
-    let language =
-        "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 2 --steps 8 --sync";
-    for (verifier, training) in
-        [first, second].into_iter().zip([TABLE.to_owned(), format!("{language} rounds")])
-    {
+    let language = "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 2";
+    // A round is paid by the ledger's clock, so it must outlast a tick of that clock.
+    let in_rounds = format!("{language} --steps 128 --sync rounds");
+    for (verifier, training) in [first, second].into_iter().zip([TABLE.to_owned(), in_rounds]) {
         let (placement, out) = (market.placement(honest, verifier), format!("model-{verifier}"));
         let line = format!("{training} --machines 1 {placement} --out {out}");
         assert_paid(&buyer(&market.cluster, &line).unwrap(), &out);
@@ -220,7 +219,7 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
     // that the liar becomes a member. It must be on offer before the verdict, because the honest member
     // would otherwise check its own shares, and the proof would hold only with `--all`.
     let line = format!(
-        "{language} step --machines 2 --where {} --detach",
+        "{language} --steps 8 --sync step --machines 2 --where {} --detach",
         market.only(&[honest, liar, spare])
     );
     let key = &format!("--key=trainer-{}.key", spare + 1);
@@ -255,6 +254,8 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_answers_stages_or_tasks() 
     )
     .unwrap();
     assert_eq!(result["answered"], 4, "{result}");
+    let left_s = result["market"]["challenge_s"].as_u64();
+    assert!(left_s.is_some_and(|left_s| (3_000..=3_600).contains(&left_s)), "{result}");
     market.assert_bisected(&market.assert_lost(1));
     let (code, message) = buyer(&market.cluster, "dispute open answers --all").unwrap_err();
     assert!(code == 1 && message.contains("every recomputed result is correct"), "{message}");

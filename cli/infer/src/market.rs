@@ -416,6 +416,16 @@ impl Buyer {
         let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
         Ok(jobs.iter().filter_map(|job| rentals.get(job)).map(|of| rent_of(of, fee_bp)).sum())
     }
+
+    /// Returns the time until any rent of these jobs is next paid out, in seconds, or `None` if no
+    /// payment is pending. A machine's answers can be challenged only while some of its rent is locked.
+    pub(crate) async fn challenge_s(&self, jobs: &[Vec<u8>]) -> Result<Option<u64>> {
+        let rentals = self.rentals().await?;
+        let of_jobs = jobs.iter().filter_map(|job| rentals.get(job)).flatten();
+        let payments = of_jobs.map(|rental| rental.pay_ms).filter(|pay_ms| *pay_ms > 0);
+        let Some(pay_ms) = payments.min() else { return Ok(None) };
+        Ok(Some(pay_ms.saturating_sub(self.client.ledger_ms().await?) / 1_000))
+    }
 }
 
 /// Whether a machine's speed is known. A search also lists the others, but no order can rent them.

@@ -54,6 +54,8 @@ pub struct MarketTotals {
     /// The CPU time that the provers of array jobs and the verifiers claim, in microseconds.
     pub answering_cpu_us: u64,
     pub checking_cpu_us: u64,
+    /// The time for which the answers can certainly still be challenged, in seconds, if any rent is locked.
+    pub challenge_s: Option<u64>,
 }
 
 /// The state of the job that was last submitted for a batch.
@@ -333,6 +335,7 @@ impl<'a> BatchRun<'a> {
         let ids: Vec<Vec<u8>> = jobs.iter().map(|job| job.id.clone()).collect();
         let mut totals =
             MarketTotals { cost: self.buyer.committed(&ids).await?, ..MarketTotals::default() };
+        totals.challenge_s = self.buyer.challenge_s(&ids).await?;
         // An order that still waits for machines has reserved money too.
         let orders = self.buyer.client.list_orders(self.buyer.account.clone(), false).await?.orders;
         let waiting = orders.iter().filter(|order| ids.contains(&order.id));

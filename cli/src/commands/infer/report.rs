@@ -1,7 +1,7 @@
 //! The lines of a batch's plan that describe its requests, and the result of `infer`.
 
 use crate::{args::InferArgs, commands::CliContext, language::line, output};
-use matrixai_client::{Error, Result, format::count, money};
+use matrixai_client::{Error, Result, duration, format::count, money};
 use matrixai_infer::{Batch, BatchTotals, MarketTerms, MarketTotals};
 use matrixai_protocol::money::rounded;
 use serde_json::json;
@@ -107,6 +107,10 @@ pub(super) fn print(
             ));
         }
         lines.push(line("Cost", &format!("{verb}{} MAI", rounded(market.cost))));
+        lines.extend(market.challenge_s.map(|left_s| {
+            let left = duration::format_approx(left_s);
+            line("Deadline", &format!("`dispute open` can challenge a wrong answer for {left}"))
+        }));
         let running = |id: &String| {
             line("Running", &format!("job {id:.8}, which `matrixai stop {id:.8}` ends"))
         };
