@@ -32,6 +32,7 @@ x-setup: &setup
     - worker-3:/volumes/worker-3
     - gateway:/volumes/gateway
     - metrics-key:/volumes/metrics-key
+    - backups:/volumes/backups
 
 x-coordinator: &coordinator
   <<: *matrixai
@@ -42,6 +43,8 @@ x-coordinator: &coordinator
 
 x-coordinator-settings: &coordinator-settings
   MATRIXAI__DATA: /data/coordinator
+  # This is taken from the shell, where it is set only for a coordinator that replaces a lost one.
+  MATRIXAI__JOIN:
   MATRIXAI__TLS__CA: /public/ca.pem
   MATRIXAI__TLS__CERT: /data/tls/cert.pem
   MATRIXAI__TLS__KEY: /data/tls/key.pem
@@ -132,6 +135,10 @@ services:
     profiles: [cli]
     environment: *cluster
     volumes: ["operator:/data", "public:/public:ro", "./examples:/examples:ro"]
+  # Backs up, restores and replaces coordinators: docker compose run --rm operate backup NAME
+  operate:
+    <<: *setup
+    profiles: [cli]
 
   prometheus:
     image: ${MATRIXAI_PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v2.53.4}
@@ -170,3 +177,4 @@ volumes:
   # The API key with which Prometheus reads the gateway's metrics.
   metrics-key: {}
   prometheus: {}
+  backups: {}

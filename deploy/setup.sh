@@ -1,6 +1,6 @@
 #!/bin/sh
 # Setup steps for the containers of deploy/compose.yaml and deploy/kubernetes/. The image has no shell, so this script runs with a busybox
-# that another container copied to /tools. Every step is idempotent.
+# that another container copied to /tools. Every step of the setup is idempotent.
 set -eu
 PATH=$PATH:/tools
 # The certificate of a gateway or of a worker's metrics names a node key that nobody holds, so it cannot be used to impersonate a coordinator.
@@ -56,7 +56,7 @@ metrics_key() {
 }
 
 found_once() {
-    [ -e /volumes/coordinator-1/coordinator/genesis ] || cat /volumes/coordinator-*/coordinator/founding.key |
+    ls /volumes/coordinator-*/coordinator/genesis > /dev/null 2>&1 || cat /volumes/coordinator-*/coordinator/founding.key |
         matrixai cluster init --test --stake 0 --dispute 1min --founding-key - --key /volumes/operator/account.key
 }
 
@@ -83,7 +83,43 @@ offers() {
     for each in /volumes/worker-*; do patiently offer_once "$each/owner.key" "0.${each##*-}"; done
 }
 
+# backup NAME: backs up every coordinator.
+backup() {
+    for each in /volumes/coordinator-*; do
+        matrixai cluster backup "/volumes/backups/${1:?name the backup}/${each##*/}" --data "$each/coordinator"
+    done
+}
+
+# restore NAME: restores every coordinator from the first one's state. Their current data is moved aside.
+restore() {
+    from=/volumes/backups/${1:?name the backup}
+    if matrixai cluster status > /dev/null 2>&1; then
+        echo "A coordinator is still running. Stop the network with 'docker compose stop' first." >&2
+        exit 1
+    fi
+    # Nothing is moved before all members have been restored.
+    for each in /volumes/coordinator-*; do
+        rm -rf "$each/restored"
+        matrixai cluster restore "$from/coordinator-1" --member "$from/${each##*/}" --data "$each/restored" --lose-later-entries > /dev/null
+    done
+    for each in /volumes/coordinator-*; do
+        [ ! -e "$each/coordinator" ] || mv "$each/coordinator" "$each/before-$(date -u +%Y-%m-%dT%H-%M-%S)"
+        mv "$each/restored" "$each/coordinator"
+    done
+    echo "The coordinators are restored. Start them with 'docker compose up -d'."
+}
+
+# replace NUMBER SERVICE: lets the new coordinator of a service take the place of the node with this number.
+replace() {
+    key=$(matrixai coordinator key --data "/volumes/${2:?name the node number and the service}/coordinator")
+    matrixai cluster replace "$1" "$key@$2:7600@$2:7680" --key /volumes/operator/account.key
+}
+
 case ${1:-} in
-    certify | certificates | found | offers) "$@" ;;
-    *) echo "usage: setup.sh certify AUTHORITY VOLUME HOST... | certificates | found | offers" >&2; exit 2 ;;
+    certify | certificates | found | offers | backup | restore | replace) "$@" ;;
+    *)
+        echo "usage: setup.sh certify AUTHORITY VOLUME HOST... | certificates | found | offers" >&2
+        echo "       setup.sh backup NAME | restore NAME | replace NUMBER SERVICE" >&2
+        exit 2
+        ;;
 esac

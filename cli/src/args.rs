@@ -41,8 +41,8 @@ pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArg
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{
-    ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, STORAGE_QUOTA_DEFAULT,
-    SnapshotCommand,
+    BackupArgs, ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, ReplaceArgs,
+    RestoreArgs, STORAGE_QUOTA_DEFAULT, SnapshotCommand,
 };
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use dispute::{DisputeCommand, OpenDisputeArgs};

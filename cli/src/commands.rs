@@ -8,6 +8,8 @@ pub(crate) mod artifact;
 pub(crate) mod audit;
 #[cfg(feature = "servers")]
 pub(crate) mod auditor;
+#[cfg(feature = "servers")]
+mod backup;
 pub(crate) mod block;
 #[cfg(feature = "servers")]
 pub(crate) mod bootstrap;

@@ -67,9 +67,9 @@ const DOWNLOADS_MAX: usize = 512;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the file in the store's directory that records each account's usage.
-const USAGE_FILE: &str = "taken";
+pub(crate) const USAGE_FILE: &str = "taken";
 /// The name of the file in the store's directory that records who may read each artifact.
-const AUDIENCES_FILE: &str = "audiences";
+pub(crate) const AUDIENCES_FILE: &str = "audiences";
 /// The name of the subdirectory for transient artifacts, which are only in transit between
 /// machines. It may use half of the store's limit in addition.
 const TRANSIENT_DIR: &str = "passing";

@@ -1,4 +1,5 @@
-//! Snapshots as backups: inspecting a snapshot, and restoring a coordinator from one.
+//! Backups: inspecting a snapshot, and restoring a coordinator from one. [`full`] adds the files that a
+//! snapshot lacks.
 //!
 //! Restoring discards everything decided after the snapshot, so it is only for when a majority's
 //! disks are lost. Each returning member gets a new data directory from the **same** file and its
@@ -10,6 +11,10 @@
 //! from another era, because a member restored while a majority was running would vote after
 //! forgetting its acknowledgements, and a member with a later log remembers entries that the others
 //! discarded. A coordinator stops if a majority of the others belongs to a different era.
+
+mod copier;
+pub mod full;
+mod manifest;
 
 use crate::{
     data_dir::{self, DataDir, DataDirError, Restored},
@@ -49,6 +54,8 @@ pub struct SnapshotSummary {
     pub jobs: usize,
     /// The number of machines.
     pub machines: usize,
+    /// The number of movements of money so far.
+    pub movements: u64,
     /// The total money minted, in minor units.
     pub minted: String,
     /// The total money burned, in minor units.
@@ -57,7 +64,7 @@ pub struct SnapshotSummary {
     pub bytes: u64,
 }
 
-/// The reason that a snapshot could not be inspected or restored.
+/// The reason that a backup could not be made, inspected or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file is unreadable, corrupt or not a snapshot.
@@ -84,8 +91,24 @@ pub enum BackupError {
         voters: Vec<u64>,
     },
     /// The target directory is not empty.
-    #[error("{} is not empty: a coordinator can only be restored into a new or empty directory", .0.display())]
+    #[error("{} is not empty: choose a new or empty directory", .0.display())]
     NotEmpty(PathBuf),
+    /// A directory does not hold what it should.
+    #[error("{} {problem}", path.display())]
+    Unsuitable {
+        /// The path of the directory.
+        path: PathBuf,
+        /// The rest of a sentence about it.
+        problem: &'static str,
+    },
+    /// The account statements could not be read or copied.
+    #[error("cannot read the account statements in {}: {reason}", path.display())]
+    Statements {
+        /// The path of their index.
+        path: PathBuf,
+        /// The underlying error message.
+        reason: String,
+    },
     /// A file could not be written.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -122,6 +145,7 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
         accounts: state.accounts().count(),
         jobs: state.jobs().count(),
         machines: state.machines().count(),
+        movements: state.movements(),
         minted: state.minted().to_string(),
         burned: state.burned().to_string(),
         bytes: reference.bytes,
@@ -135,6 +159,16 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
 /// # Errors
 /// Returns a [`BackupError`]. A partly written directory is left in place for diagnosis.
 pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, BackupError> {
+    restore_with(file, data, node_key, || Ok(()))
+}
+
+/// Works like [`restore`], and calls `fill` to add further files before the directory becomes valid.
+fn restore_with(
+    file: &Path,
+    data: &Path,
+    node_key: &Signer,
+    fill: impl FnOnce() -> Result<(), BackupError>,
+) -> Result<u64, BackupError> {
     let loaded = snapshots::load(&OsFiles, file)?;
     let voters = voters(file, &loaded)?;
     let key = node_key.public_key();
@@ -155,6 +189,8 @@ pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, Backu
     if !is_empty(data)? {
         return Err(BackupError::NotEmpty(data.to_owned()));
     }
+    copier::create_private(data)?;
+    fill()?;
     let snapshots = data.join(DataDir::SNAPSHOTS);
     OsFiles.create_dir(&snapshots)?;
     copy(file, &snapshots, &loaded.reference)?;

@@ -14,6 +14,7 @@
 //!
 //! [`runs`] defines the layout of rows in files, and [`store`] manages the files.
 
+mod copying;
 mod limiter;
 mod location;
 mod runs;
@@ -22,6 +23,7 @@ mod statement;
 mod store;
 mod writer;
 
+pub(crate) use copying::{complete_from, copy_index};
 pub(crate) use statement::{HistoryError, MovementRecord, Statement};
 
 use crate::{

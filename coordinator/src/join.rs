@@ -185,7 +185,7 @@ fn check_unused(member: &NodeStatus) -> Result<(), String> {
         "this coordinator's key is that of node {node}, which has already participated in the \
          cluster. Its votes and acknowledged entries were in its data directory, and without them \
          it could undo decisions that others rely on. Start with an empty data directory, without \
-         the old node.key; then add the new node, promote it, and remove node {node}"
+         the old node.key, and have an administrator run `matrixai cluster replace {node}`"
     ))
 }
 
@@ -418,7 +418,7 @@ mod tests {
                 && check_unused(&member("promoting", 0)).is_ok()
         );
         for taken in [member("voter", 0), member("learner", 7), member("promoting", 7)] {
-            assert!(check_unused(&taken).unwrap_err().contains("remove node 3"));
+            assert!(check_unused(&taken).unwrap_err().contains("cluster replace 3"));
         }
     }
 

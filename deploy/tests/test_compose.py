@@ -88,6 +88,40 @@ def test_a_job_survives_a_restart_of_the_daemon(network: Network) -> None:
     assert identity(network) == before
 
 
+def test_a_lost_volume_is_replaced_and_a_backup_restores_all(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    def voters() -> list[int]:
+        return [node["node"] for node in network.cli("cluster status")["nodes"] if node["standing"] != "learner"]
+
+    def operate(line: str) -> None:
+        network.compose("run", "--rm", "-T", "operate", *line.split())
+
+    def lose(*names: str) -> None:
+        network.signal("stop", *names)
+        subprocess.run(["find", *map(network.volume, names), "-mindepth", "1", "-delete"], check=True)
+
+    before = identity(network)
+    lose("coordinator-3")
+    with monkeypatch.context() as patch:
+        patch.setitem(network.docker.env, "MATRIXAI__JOIN", "coordinator-1:7600,coordinator-2:7600")
+        network.compose("up", "--detach", "coordinator-3")
+    operate("replace 3 coordinator-3")
+    until("node 4 has replaced node 3", lambda: voters() == [1, 2, 4])
+
+    paid = pay(network)
+    statement = network.cli(f"account statement {PAYEE} --all --cluster coordinator-1:7600")
+    operate("backup monday")
+    listed = network.compose("run", "--rm", "-T", "tools", "sh", "-c", "busybox tar -C /volumes -c backups operator | busybox tar -t")
+    assert {"backups/monday/coordinator-3/node.key", "operator/account.key"} <= set(listed.split())
+    pay(network)
+    network.compose("stop")
+    lose("coordinator-1", "coordinator-2")
+    operate("restore monday")
+    network.compose("up", "--detach")
+    network.wait_until_healthy()
+    assert (identity(network), network.cli(f"account statement {PAYEE} --all")) == (before, statement)
+    assert pay(network) == paid + 1
+
+
 def test_a_rolling_upgrade_keeps_the_ledger_and_accepts_commands_throughout(network: Network, folder: Path) -> None:
     previous = os.environ.get("MATRIXAI_PREVIOUS_BIN") or pytest.skip("MATRIXAI_PREVIOUS_BIN must name a binary of the previous release")
     subprocess.run([DEPLOY / "image.sh", previous, folder / "previous.tar"], check=True)

@@ -29,13 +29,14 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 3] = [
+const NOT_SIMULATED: [(&str, &str); 4] = [
     ("ReportStorage", "simulated coordinators have no artifact store to measure"),
     (
         "ReportEvidenceSpace",
         "simulated coordinators have no artifact store; `incentives disputes` sends it",
     ),
     ("PardonMachine", "the checks of payments recognise a convicted machine by its suspension"),
+    ("ReplaceNode", "simulated administrators send its addition, promotion and removal separately"),
 ];
 
 /// A situation that a campaign must reach, because a check would otherwise pass without having

@@ -143,21 +143,16 @@ impl Client {
 
     /// Returns the status of a coordinator of the cluster that these addresses belonged to before.
     async fn status_of_known_cluster(&self) -> Result<v1::GetStatusReply> {
-        let status = self.status().await?;
+        let mut status = self.status().await?;
+        // A coordinator that waits to replace a member answers at that member's address.
+        if status.cluster_id.is_empty() {
+            status = self.status_of(|id| !id.is_empty()).await?.unwrap_or(status);
+        }
         let Some((known, file)) = self.trust.pinned().filter(|(id, _)| status.cluster_id != id)
         else {
             return Ok(status);
         };
-        let other = self.read_once(async |channel| {
-            let reply = v1::cluster_client::ClusterClient::new(channel)
-                .get_status(v1::GetStatusRequest {})
-                .await
-                .ok();
-            reply
-                .filter(|reply| reply.get_ref().cluster_id == known)
-                .ok_or_else(|| Status::unavailable(""))
-        });
-        other.await?.ok_or_else(|| {
+        self.status_of(|id| id == known).await?.ok_or_else(|| {
             let (known, found) = (hex::encode(known), hex::encode(&status.cluster_id));
             Error::refused(format!(
                 "these addresses belonged to cluster {known}, and now answer for {found}"
@@ -165,6 +160,22 @@ impl Client {
             .with_hint(format!(": if its operators have replaced it, delete {}", file.display()))
             .named("other_cluster")
         })
+    }
+
+    /// Returns the status of the first coordinator whose cluster id `is_wanted`, if one answers.
+    async fn status_of(
+        &self,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<v1::GetStatusReply>> {
+        let is_wanted = &is_wanted;
+        let call = |channel| async move {
+            let mut cluster = v1::cluster_client::ClusterClient::new(channel);
+            let reply = cluster.get_status(v1::GetStatusRequest {}).await.ok();
+            reply
+                .filter(|reply| is_wanted(&reply.get_ref().cluster_id))
+                .ok_or_else(|| Status::unavailable(""))
+        };
+        self.read_once(call).await
     }
 
     /// Sets the consistency level of reads: `linearizable` (the default), `bounded:MS` or `stale`.

@@ -22,6 +22,14 @@ pub(crate) enum AccountCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Give an existing account its first recovery key. Only that key can replace itself later.
+    RecoveryKey {
+        /// Public key (hex), as printed by `account key`. Store that key's file in a separate place.
+        public_key: String,
+        /// Skip the confirmation prompt.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Replace a lost signing key, using the account's recovery key (--key).
     Recover {
         /// Id of the account to recover.

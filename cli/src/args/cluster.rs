@@ -30,7 +30,18 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         reference: Option<String>,
     },
-    /// Back up the cluster's state, inspect a backup, or restore from one.
+    /// Back up everything that a restore needs, on the machine of a running coordinator.
+    ///
+    /// The backup holds the state, the account statements, the log archive, the stored files and
+    /// the coordinator's private keys. Run the command as the user that owns the data directory.
+    Backup(BackupArgs),
+    /// Create a coordinator's data directory from a backup, after a majority of members lost their
+    /// disks.
+    ///
+    /// Everything committed after the backup is lost. Restore every returning member from the same
+    /// backup. Members that still have a newer log must stay switched off.
+    Restore(RestoreArgs),
+    /// Save only the cluster's state, inspect such a snapshot, or restore from one.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Print a join token for a further coordinator, and make that coordinator a voter.
@@ -56,6 +67,11 @@ pub(crate) enum ClusterCommand {
         /// Node number of the coordinator, as shown by `cluster status`.
         node: u64,
     },
+    /// Replace a voting coordinator by a new one, which may have the same addresses.
+    ///
+    /// The new coordinator becomes a voter once it replicates the log, and the old one is then
+    /// removed permanently. Both steps need no further command.
+    Replace(ReplaceArgs),
     /// Announce a coordinator's new addresses to the cluster.
     Move {
         /// Node number of the coordinator, as shown by `cluster status`.
@@ -104,7 +120,7 @@ pub(crate) enum SnapshotCommand {
     },
     /// Verify a snapshot's checksums and state root, and summarise its contents.
     Inspect {
-        /// Snapshot file to inspect.
+        /// Snapshot file to inspect, or a directory written by `cluster backup`.
         file: PathBuf,
     },
     /// Create a coordinator's data directory from a snapshot, after a majority of members lost
@@ -127,6 +143,50 @@ pub(crate) enum SnapshotCommand {
         #[arg(long)]
         lose_later_entries: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Directory to write the backup to; it must be new or empty.
+    pub(crate) directory: PathBuf,
+    /// Data directory of the coordinator.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: PathBuf,
+    /// Earlier backup on the same file system. Unchanged files become hard links to its files, and
+    /// either backup can still be deleted.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) link_to: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Directory written by `cluster backup`.
+    pub(crate) backup: PathBuf,
+    /// Data directory to create; it must be new or empty.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: PathBuf,
+    /// Member to restore, given as any backup of its own or as its `node.key`. By default it is
+    /// the member on which the backup was made.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) member: Option<PathBuf>,
+    /// Confirm that no majority of members survives and that log entries after the backup are
+    /// discarded.
+    #[arg(long)]
+    pub(crate) lose_later_entries: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReplaceArgs {
+    /// Node number of the coordinator to replace, as shown by `cluster status`.
+    pub(crate) node: u64,
+    /// The new coordinator, as printed in its startup ("ready") line:
+    /// NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Give either this or --data.
+    #[arg(required_unless_present = "data", conflicts_with = "data")]
+    pub(crate) new: Option<String>,
+    /// Data directory of the coordinator that issues join tokens. The command then prints a token,
+    /// and waits up to an hour until the new coordinator is started with it.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

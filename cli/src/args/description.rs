@@ -94,6 +94,7 @@ describe! {
             Account::New { .. } | Account::Rotate { .. } | Account::Recover { .. }
             | Account::Payout { .. } | Account::Show { .. } | Account::Void { .. }
             | Account::Holds { .. } | Account::Statement(_) | Account::List
+            | Account::RecoveryKey { .. }
         ) => CONNECTS,
         "faucet": S::Faucet { .. } => CONNECTS,
         "open": S::Open { .. } => SPENDS,
@@ -224,6 +225,10 @@ describe! {
         // The cluster is found in a data directory, and the context supplies only the key.
         "cluster invite": S::Cluster(Cluster::Invite(_))
             => Description { uses_current_context: true, ..STANDALONE },
+        "cluster replace": S::Cluster(Cluster::Replace(args))
+            if args.data.is_some() => Description { uses_current_context: true, ..STANDALONE },
+        "cluster replace": S::Cluster(Cluster::Replace(_)) => CONNECTS,
+        "cluster restore": S::Cluster(Cluster::Restore(_)) => OFFLINE,
         "cluster snapshot inspect": S::Cluster(Cluster::Snapshot(Snapshot::Inspect { .. }))
             => OFFLINE,
         "cluster snapshot restore": S::Cluster(Cluster::Snapshot(Snapshot::Restore { .. }))
@@ -233,7 +238,7 @@ describe! {
             Cluster::Status | Cluster::Economy { .. } | Cluster::Snapshot(Snapshot::Save { .. })
             | Cluster::Add { .. } | Cluster::Promote { .. } | Cluster::Remove { .. }
             | Cluster::Move { .. } | Cluster::TransferLeader { .. } | Cluster::Watch { .. }
-            | Cluster::Evidence { .. }
+            | Cluster::Evidence { .. } | Cluster::Backup(_)
         ) => CONNECTS,
         "admin": S::Admin(
             Admin::List | Admin::Approve { .. } | Admin::Withdraw { .. } | Admin::Fee { .. }

@@ -27,6 +27,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
         AccountCommand::Recover { account, next, recovery_key, yes } => {
             keys::recover(context, &account, (&next, recovery_key.as_deref()), yes).await
         }
+        AccountCommand::RecoveryKey { public_key, yes } => {
+            keys::add_recovery_key(context, &public_key, yes).await
+        }
         AccountCommand::Payout { to } => keys::payout(context, to).await,
         AccountCommand::Key => {
             let key = hex::encode(crate::keys::read_or_create(&context.key)?.public_key());
@@ -75,6 +78,8 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
     let signer = crate::keys::read_or_create(&context.key)?;
     let id =
         client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
+    // An account that existed has only got its recovery key.
+    let id = if id.is_empty() { client.own_account(&signer).await? } else { id };
     let value = json!({ "account": hex::encode(&id), "key": hex::encode(signer.public_key()), "file": context.key });
     output::show(context.format, &value, || {
         format!("account {} (key file {})", hex::encode(&id), context.key.display())

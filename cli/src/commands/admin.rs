@@ -359,6 +359,15 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::AddNode(c)) => {
             format!("add node {} at {} and {}", hex::encode(&c.key), c.grpc, c.web)
         }
+        Some(Action::ReplaceNode(c)) => {
+            format!(
+                "replace node {} by {} at {} and {}",
+                c.node,
+                hex::encode(&c.key),
+                c.grpc,
+                c.web
+            )
+        }
         Some(Action::PromoteNode(c)) => format!("promote node {}", c.node),
         Some(Action::RemoveNode(c)) => format!("remove node {}", c.node),
         Some(Action::SetNodeAddress(c)) => {

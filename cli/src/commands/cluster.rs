@@ -1,9 +1,12 @@
 //! The `cluster` subcommands: bootstrap, status, membership changes and the event feed.
 
 use super::{CliContext, admin};
-use crate::{args::ClusterCommand, output};
+use crate::{
+    args::{ClusterCommand, ReplaceArgs, SnapshotCommand},
+    output,
+};
 use matrixai_client::{
-    Error, Result, duration,
+    Client, Error, Result, Signer, duration,
     format::{count, short_id},
     rpc::{channel, refused},
 };
@@ -32,6 +35,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
         }
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Economy { reference } => super::economy::show(context, reference).await,
+        ClusterCommand::Backup(args) => with_servers!(super::backup::save(context, args).await),
+        ClusterCommand::Restore(args) => with_servers!(super::backup::restore(context, args).await),
+        ClusterCommand::Snapshot(SnapshotCommand::Inspect { file }) if file.is_dir() => {
+            with_servers!(super::backup::inspect(context, &file).await)
+        }
         ClusterCommand::Snapshot(subcommand) => {
             with_servers!(super::snapshot::run(context, subcommand).await)
         }
@@ -44,6 +52,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
         }
         ClusterCommand::Remove { node } => {
             admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await
+        }
+        ClusterCommand::Replace(ReplaceArgs { node, data: Some(data), .. }) => {
+            with_servers!(super::join_tokens::replace(context, &data, node).await)
+        }
+        ClusterCommand::Replace(ReplaceArgs { node, new, data: None }) => {
+            let new = parse_node(0, &new.unwrap_or_default())?;
+            replace(context, (&context.client().await?, &context.signer()?), node, new).await
         }
         ClusterCommand::Move { node, grpc, web } => {
             admin::propose(context, Action::SetNodeAddress(v1::SetNodeAddress { node, grpc, web }))
@@ -74,6 +89,23 @@ pub(crate) fn parse_node(id: u64, text: &str) -> Result<v1::GenesisNode> {
     let grpc = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
     let web = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
     Ok(v1::GenesisNode { id, key, grpc, web })
+}
+
+/// Proposes that a new coordinator replaces a voter.
+pub(super) async fn replace(
+    context: &CliContext,
+    (client, signer): (&Client, &Signer),
+    node: u64,
+    v1::GenesisNode { key, grpc, web, .. }: v1::GenesisNode,
+) -> Result<()> {
+    let action = Action::ReplaceNode(v1::ReplaceNode { node, key, grpc, web });
+    let proposal = admin::submit_proposal(client, signer, action).await?;
+    admin::print_status(context, client, &proposal).await?;
+    output::note(&format!(
+        "Node {node} is removed once the new coordinator votes. `matrixai cluster status` \
+         lists both until then."
+    ));
+    Ok(())
 }
 
 /// Asks the leader to transfer leadership to node `to`, and waits until that node leads.

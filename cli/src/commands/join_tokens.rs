@@ -1,7 +1,8 @@
-//! The operator's side of join tokens: `cluster invite`, and the members for `cluster init --data`.
-//! Both read the issuer's data directory, so only someone with access to the CA's key can use them.
+//! The operator's side of join tokens: `cluster invite`, `cluster replace --data`, and the members for
+//! `cluster init --data`. All of them read the issuer's data directory, so only someone with access to the
+//! CA's key can use them.
 
-use super::{CliContext, admin};
+use super::{CliContext, admin, cluster};
 use crate::{args::InviteArgs, output, terminal};
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer, convert, duration, rpc};
 use matrixai_coordinator::tokens::{JoinToken, NodeAddresses, TokenError, TokenStore};
@@ -16,6 +17,9 @@ use std::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time within which an added coordinator must start to replicate the log.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time for which the token of `cluster replace` is valid, in seconds.
+const REPLACEMENT_VALID_S: u64 = 3_600;
 
 /// The coordinators of a cluster that is about to be bootstrapped.
 #[derive(Debug)]
@@ -66,27 +70,50 @@ pub(super) async fn invite(context: &CliContext, args: &InviteArgs) -> Result<()
     let store = TokenStore::open(&args.data).map_err(convert_error)?;
     // The key is checked first, so that no token is issued that this command cannot complete.
     let waits = store.is_bootstrapped() && !args.no_wait;
-    let proposer = if waits { Some(connect_as_proposer(context, &store).await?) } else { None };
+    let hint = ": give an administrator's key with --key, or only print a token with --no-wait";
+    let proposer =
+        if waits { Some(connect_as_proposer(context, &store, hint).await?) } else { None };
+    let (token, expires_ms) = print_token(context, &store, args.valid_s)?;
+    let Some((client, signer)) = proposer else { return Ok(()) };
+    let node = wait_for_use(&store, &token, expires_ms).await?;
+    admit(context, (&client, &signer), node).await
+}
 
-    let expires_ms = wall_ms().saturating_add(args.valid_s.saturating_mul(1_000));
-    let token = store.issue(Duration::from_secs(args.valid_s), wall_ms()).map_err(convert_error)?;
+/// Prints a join token, and proposes that the coordinator that uses it replaces a voter.
+pub(super) async fn replace(context: &CliContext, data: &Path, node: u64) -> Result<()> {
+    let store = TokenStore::open(data).map_err(convert_error)?;
+    let hint = ": give an administrator's key with --key";
+    let (client, signer) = connect_as_proposer(context, &store, hint).await?;
+    if !client.policy().await?.nodes.iter().any(|of| of.id == node && of.standing == "voter") {
+        return Err(Error::refused(format!("node {node} is not a voter"))
+            .with_hint(": `matrixai cluster status` shows the node numbers"));
+    }
+    let (token, expires_ms) = print_token(context, &store, REPLACEMENT_VALID_S)?;
+    let new = wait_for_use(&store, &token, expires_ms).await?;
+    cluster::replace(context, (&client, &signer), node, cluster::parse_node(0, &new.to_string())?)
+        .await
+}
+
+/// Issues and prints a token, and returns it with the wall clock time of its expiry, in ms.
+fn print_token(context: &CliContext, store: &TokenStore, valid_s: u64) -> Result<(JoinToken, u64)> {
+    let expires_ms = wall_ms().saturating_add(valid_s.saturating_mul(1_000));
+    let token = store.issue(Duration::from_secs(valid_s), wall_ms()).map_err(convert_error)?;
     let text = token.reveal();
     output::show(context.format, &json!({ "token": text }), || text.clone());
     output::note(&format!(
         "Start the new coordinator with `matrixai coordinator --token TOKEN` and its own --data, \
          --grpc and --web. The token works once, and expires in {}.",
-        duration::format_exact(args.valid_s)
+        duration::format_exact(valid_s)
     ));
-    let Some((client, signer)) = proposer else { return Ok(()) };
-    output::note("This command waits for that coordinator, and then adds it to the cluster.");
-    let node = wait_for_use(&store, &token, expires_ms).await?;
-    output::note(&format!("The coordinator {node} has used the token."));
-    admit(context, (&client, &signer), node).await
+    Ok((token, expires_ms))
 }
 
 /// Connects to the issuer, and checks that the user's key may propose membership changes.
-async fn connect_as_proposer(context: &CliContext, store: &TokenStore) -> Result<(Client, Signer)> {
-    let hint = ": give an administrator's key with --key, or only print a token with --no-wait";
+async fn connect_as_proposer(
+    context: &CliContext,
+    store: &TokenStore,
+    hint: &'static str,
+) -> Result<(Client, Signer)> {
     let signer = crate::keys::read(&context.key).map_err(|error| error.with_hint(hint))?;
     let issuer = store.issuer();
     let dialer = rpc::dialer(Some(&issuer.ca))?;
@@ -105,10 +132,14 @@ async fn wait_for_use(
     token: &JoinToken,
     expires_ms: u64,
 ) -> Result<NodeAddresses> {
+    output::note("This command waits for that coordinator, and then adds it to the cluster.");
     loop {
         let has_expired = wall_ms() > expires_ms;
         match store.user_of(token).map_err(convert_error)? {
-            Some(node) => return Ok(node),
+            Some(node) => {
+                output::note(&format!("The coordinator {node} has used the token."));
+                return Ok(node);
+            }
             None if has_expired => return Err(Error::refused("the join token expired unused")),
             None => tokio::time::sleep(POLL_INTERVAL).await,
         }

@@ -1,8 +1,8 @@
-//! `cluster snapshot`: saves, inspects and restores backups of the state.
+//! `cluster snapshot`: saves, inspects and restores snapshots of the state.
 
 use super::CliContext;
 use crate::{args::SnapshotCommand, keys, output};
-use matrixai_client::{Error, Result, ask, format::count, money::wire_mai};
+use matrixai_client::{Client, Error, Result, ask, format::count, money::wire_mai};
 use matrixai_coordinator::backup::{self, SnapshotSummary};
 use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::{envelope, v1};
@@ -21,25 +21,40 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
             Ok(())
         }
         SnapshotCommand::Restore { file, data, node_key, lose_later_entries } => {
-            if !lose_later_entries {
-                return Err(Error::usage(
-                    "restoring discards every log entry after the snapshot, and must not be done \
-                     while a majority of the members survives: restart them, or add new nodes. If \
-                     no majority survives, confirm with --lose-later-entries",
-                ));
+            check_confirmed(lose_later_entries)?;
+            if file.is_dir() {
+                return Err(Error::usage(format!("{} is a directory", file.display()))
+                    .with_hint(": restore a backup with `matrixai cluster restore`"));
             }
             restore(context, file, data, &node_key).await
         }
     }
 }
 
-/// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any
-/// backup that exists is usable.
+/// Refuses a restore that the user has not confirmed.
+pub(super) fn check_confirmed(lose_later_entries: bool) -> Result<()> {
+    if lose_later_entries {
+        return Ok(());
+    }
+    Err(Error::usage(
+        "restoring discards every log entry after the snapshot, and must not be done while a \
+         majority of the members survives: restart them, or add new nodes. If no majority \
+         survives, confirm with --lose-later-entries",
+    ))
+}
+
 async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
-    let write_error = |error| Error::local(&format!("write {}", file.display()), error);
     // Check the backup's destination before the coordinator spends time on a snapshot.
     let backup = Backup::begin(file, force)?;
-    let client = context.client().await?;
+    show(context, &download(&context.client().await?, backup).await?, "saved:");
+    Ok(())
+}
+
+/// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any
+/// backup that exists is usable.
+pub(super) async fn download(client: &Client, backup: Backup) -> Result<SnapshotSummary> {
+    let action = format!("write {}", backup.destination.display());
+    let write_error = |error| Error::local(&action, error);
     let mut pieces =
         ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
     let mut out = File::from_std(backup.replacement.file().try_clone().map_err(write_error)?);
@@ -50,14 +65,13 @@ async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     out.sync_all().await.map_err(write_error)?;
     let inspection = inspect_file(backup.replacement.temporary_path()).await?;
     backup.publish()?;
-    show(context, &inspection, "saved:");
-    Ok(())
+    Ok(inspection)
 }
 
 /// A backup being written to a temporary file, which is removed if the backup is dropped before it
 /// is published.
 #[derive(Debug)]
-struct Backup {
+pub(super) struct Backup {
     replacement: Replacement,
     destination: PathBuf,
     force: bool,
@@ -65,7 +79,7 @@ struct Backup {
 
 impl Backup {
     /// Creates an empty, uniquely named temporary file beside the backup's destination.
-    fn begin(destination: &Path, force: bool) -> Result<Self> {
+    pub(super) fn begin(destination: &Path, force: bool) -> Result<Self> {
         check_destination(destination, force)?;
         let name = destination.file_name().ok_or_else(|| {
             Error::usage(format!("{} is not a valid file name", destination.display()))
@@ -128,16 +142,20 @@ async fn restore(
     let restored = spawn_blocking(move || backup::restore(&file, &data, &key)).await;
     let restored = restored.map_err(|error| Error::local("restore", error))?;
     let node = restored.map_err(|error| Error::local("restore", error))?;
+    show_restored(context, node, &folder);
+    Ok(())
+}
+
+pub(super) fn show_restored(context: &CliContext, node: u64, folder: &str) {
     output::show(context.format, &json!({ "node": node, "data": folder }), || {
         format!(
             "node {node} is restored in {folder}; start it with its previous addresses, once \
              every returning member has been restored from the same snapshot"
         )
     });
-    Ok(())
 }
 
-fn show(context: &CliContext, of: &SnapshotSummary, what: &str) {
+pub(super) fn show(context: &CliContext, of: &SnapshotSummary, what: &str) {
     let value = json!({
         "cluster_id": hex::encode(of.cluster_id), "index": of.index, "term": of.term, "voters": of.voters,
         "now_ms": of.now_ms, "root": hex::encode(of.root), "accounts": of.accounts, "jobs": of.jobs,

@@ -106,6 +106,21 @@ impl Process {
         self.wait_for_exit();
     }
 
+    /// Kills a coordinator and deletes its data directory. Its ports stay reserved.
+    pub fn lose_disk(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.directory.join("data")).unwrap();
+    }
+
+    /// Starts a coordinator with these options in the directory and at the addresses of one that has
+    /// stopped.
+    pub fn succeed(&mut self, options: &[&str]) {
+        let (grpc, web) = (self.text("grpc"), self.text("web"));
+        let args = ["coordinator", "--data", "data", "--grpc", &grpc, "--web", &web];
+        self.args = args.iter().chain(options).map(|arg| (*arg).to_owned()).collect();
+        self.restart();
+    }
+
     /// Changes the value of a command-line flag for the process's next restart.
     pub fn set(&mut self, flag: &str, value: &str) {
         let at = self.args.iter().position(|arg| arg == flag).unwrap() + 1;

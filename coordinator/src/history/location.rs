@@ -43,6 +43,13 @@ pub(super) struct IndexLocation {
 impl IndexLocation {
     /// Opens or creates the index, or returns the reason that the existing one is unusable.
     pub(super) fn open(&self) -> Result<(Store, Meta), String> {
+        let (store, meta) = self.read()?;
+        store.retain(&meta.runs.ids()).map_err(|error| error.to_string())?;
+        Ok((store, meta))
+    }
+
+    /// Works like [`Self::open`], but removes no file, so another process may be writing the index.
+    pub(super) fn read(&self) -> Result<(Store, Meta), String> {
         let store =
             Store::open(&self.dir, self.files.clone()).map_err(|error| error.to_string())?;
         let meta: Meta = match store.metadata().map_err(|error| error.to_string())? {
@@ -63,7 +70,6 @@ impl IndexLocation {
                 hex::encode(meta.cluster_id)
             ));
         }
-        store.retain(&meta.runs.ids()).map_err(|error| error.to_string())?;
         Ok((store, meta))
     }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use matrixai_state::{Movement, effect::Reference, ids::AccountId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 /// The number of sorted runs of one level of the account statement index that are merged together.
 const MERGE_FAN_IN: usize = 8;
@@ -117,6 +117,11 @@ impl Rows {
         self.spans.len()
     }
 
+    /// Returns the highest sequence number of the rows.
+    pub(super) fn newest(&self) -> Option<u64> {
+        self.spans.iter().map(|span| span.sequence).max()
+    }
+
     /// Appends the already encoded rows of a block.
     fn append(&mut self, block: &[u8]) -> Result<(), StoreError> {
         let base = self.bytes.len();
@@ -190,6 +195,21 @@ impl Runs {
     /// Returns the ids of all sorted runs in the account statement index.
     pub(super) fn ids(&self) -> BTreeSet<u64> {
         self.runs.iter().map(|run| run.id).collect()
+    }
+
+    /// Returns the rows of one run that have these sequence numbers.
+    pub(super) fn select(
+        &self,
+        store: &Store,
+        id: u64,
+        sequences: &RangeInclusive<u64>,
+    ) -> Result<Rows, StoreError> {
+        let mut rows = Rows::default();
+        for run in self.runs.iter().filter(|run| run.id == id) {
+            rows.append(&store.rows(run.file())?)?;
+        }
+        rows.spans.retain(|span| sequences.contains(&span.sequence));
+        Ok(rows)
     }
 
     /// Returns the position of the first run of `level` to merge with `rows` new rows, if that

@@ -255,3 +255,25 @@ async fn a_corrupt_index_is_restarted_and_reports_where_it_is_complete_from() {
     assert_eq!(sequences(&history, ALICE, 0, index + 1).await, [index + 1, index]);
     assert!(path.with_extension("quarantine").join("rows").exists());
 }
+
+#[tokio::test]
+async fn a_copy_ends_at_its_snapshot_so_that_a_restored_cluster_records_its_own_movements() {
+    let dir = tempfile::tempdir().unwrap();
+    let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+    let history = started(&source, &CLUSTER, &Arc::default());
+    // Each statement flushes one run, so the snapshot lies inside a merged one.
+    for index in 1..=20 {
+        history.record(index, 5, vec![movement(index, ALICE)]);
+        assert_eq!(sequences(&history, ALICE, 0, index).await[0], index);
+    }
+    copy_index(&source, &target, CLUSTER, (11, 11)).unwrap();
+    assert!(copy_index(&source, &dir.path().join("other"), [8; 32], (11, 11)).is_err());
+
+    let restored = History::new(&target, Arc::default());
+    restored.start(&CLUSTER, 11, 11).unwrap();
+    restored.record(12, 6, vec![movement(12, BOB)]);
+    let of_alice = restored.statement(ALICE, 0, 100, 12).await.unwrap();
+    let numbers = Vec::from_iter(of_alice.records.iter().map(|record| record.sequence));
+    assert_eq!((numbers, of_alice.complete_from), (Vec::from_iter((1..=11).rev()), 0));
+    assert_eq!(sequences(&restored, BOB, 0, 12).await, [12]);
+}

@@ -151,7 +151,9 @@ impl State {
         };
         Ok(match command {
             Command::CreateAccount(c) if owner.is_none() => accounts::create(self, ctx, &c),
-            Command::CreateAccount(_) => account().map(|_| Refusal::AccountExists.into())?,
+            Command::CreateAccount(c) => {
+                accounts::keys::add_recovery_key(self, ctx, account()?, &c)
+            }
             Command::FaucetDraw(c) => ledger::supply::faucet_draw(self, ctx, account()?, &c),
             Command::Transfer(c) => {
                 let (from, places) = (account()?, (None, None));

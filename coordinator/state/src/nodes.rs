@@ -10,6 +10,7 @@
 //! return. A coordinator that lost its disk has forgotten its votes, and must not vote again under
 //! the same identity.
 
+pub(crate) mod replacement;
 pub(crate) mod tables;
 pub mod tolerance;
 
@@ -76,11 +77,18 @@ pub(crate) fn announce_rules(
             format!("Node {node} supports rules up to version {}.", cmd.version),
         );
     }
+    replacement::on_announced(state, ctx, node);
     Outcome::DONE
 }
 
-/// Checks that a coordinator with this key and these addresses may join.
-pub(crate) fn check_add(state: &State, key: &Key, grpc: &str, web: &str) -> Result<(), Refusal> {
+/// Checks that a coordinator with this key and these addresses may join. It may share the addresses of
+/// the node that it `replaces`.
+pub(crate) fn check_add(
+    state: &State,
+    key: &Key,
+    (grpc, web): (&str, &str),
+    replaces: Option<NodeId>,
+) -> Result<(), Refusal> {
     match state.accounts.keys().get(key) {
         None => {}
         Some(KeyOwner::Node(node)) if !state.is_member(*node) => return Err(Refusal::NodeRetired),
@@ -94,11 +102,17 @@ pub(crate) fn check_add(state: &State, key: &Key, grpc: &str, web: &str) -> Resu
     if present >= NODES_MAX || state.nodes.rows.len() >= NODES_EVER_MAX {
         return Err(Refusal::TooManyNodes);
     }
-    check_addresses(state, None, grpc, web)
+    check_addresses(state, replaces, grpc, web)
 }
 
-/// Adds a coordinator as a non-voting Raft member (learner). [`check_add`] must have succeeded.
-pub(crate) fn add(state: &mut State, ctx: &mut Context, key: Key, grpc: &str, web: &str) {
+/// Adds a coordinator as a non-voting Raft member (learner), and returns its id. [`check_add`] must have
+/// succeeded.
+pub(crate) fn add(
+    state: &mut State,
+    ctx: &mut Context,
+    key: Key,
+    (grpc, web): (&str, &str),
+) -> NodeId {
     let last = state.nodes.rows.last().map_or(0, |(id, _)| id.0);
     let id = NodeId(last.saturating_add(1));
     let row = NodeRow {
@@ -112,6 +126,7 @@ pub(crate) fn add(state: &mut State, ctx: &mut Context, key: Key, grpc: &str, we
     state.nodes.rows.insert(id, row);
     state.accounts.register_key(key, KeyOwner::Node(id));
     ctx.event("node.added", subject(id), format!("Node {id} at {grpc} joins as a learner."));
+    id
 }
 
 /// Checks that a learner may be promoted to a voter.
@@ -169,6 +184,7 @@ pub(crate) fn set_status(
     };
     ctx.event(kind, subject(node), text);
     stalls::update(state, ctx);
+    replacement::complete(state, ctx);
 }
 
 /// Checks that a node may change to these addresses.
@@ -232,8 +248,13 @@ fn check_addresses(
     let others =
         state.nodes().filter(|row| row.status != NodeMembership::Removed && Some(row.id) != of);
     let mut taken = others.flat_map(|row| [row.grpc.as_str(), row.web.as_str()]);
-    if grpc == web || taken.any(|address| address == grpc || address == web) {
-        return bad(format_args!("another server already uses {grpc} or {web}"));
+    if grpc == web {
+        return bad(format_args!("both servers would use {grpc}"));
+    }
+    if taken.any(|address| address == grpc || address == web) {
+        return bad(format_args!(
+            "another node already uses {grpc} or {web}, which only `cluster replace` takes over"
+        ));
     }
     Ok(())
 }

@@ -279,7 +279,7 @@ refusals! {
         and 1,024 over its lifetime";
     BadAddress(detail) = 171, "bad_address", "an address must be host:port, have at most 256 \
         bytes, and not be used by another server";
-    WrongStanding(detail) = 172, "wrong_standing", "only a learner can be promoted";
+    WrongStanding(detail) = 172, "wrong_standing", "the node's role does not allow this change";
     LastVoter = 173, "last_voter", "the last voter cannot be removed";
     BadThreshold = 174, "bad_threshold", "the approval threshold must be between 1 and the number \
         of admins";

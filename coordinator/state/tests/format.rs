@@ -135,6 +135,7 @@ const ACTIONS: &[&str] = &[
     "redeem amount=5MAI ref=wire-8",
     "grant from=subsidy to=alice amount=5MAI ref=grant-9",
     "power power=literal-product times=5 free=100",
+    "replace node=3 key=n4 port=4",
     "stake amount=5MAI",
     "disagreement policy=wrong_lose",
     "blocks bp=5000 epochs=75",

@@ -76,6 +76,7 @@ scenarios![
     locked,
     machines,
     membership,
+    replacement,
     memory,
     minimum_balance,
     named,

@@ -62,6 +62,31 @@ pub(super) async fn recover(
     Ok(())
 }
 
+/// Sets the first recovery key of the account of `--key`.
+pub(super) async fn add_recovery_key(context: &CliContext, key: &str, yes: bool) -> Result<()> {
+    let recovery_key = parse_recovery_key(Some(key))?;
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let account = client.account(&client.own_account(&signer).await?).await?;
+    let id = hex::encode(&account.id);
+    if account.recovery_key.is_empty() {
+        if confirm::should_prompt(yes) {
+            confirm::ask(&format!(
+                "Whoever has the file of the key {key} can take over account {id} at any time, and \
+                 the account's own key cannot undo that."
+            ))?;
+        }
+        let command = v1::CreateAccount { recovery_key: recovery_key.clone() };
+        client.submit_one(&signer, Kind::CreateAccount(command)).await?;
+    } else if account.recovery_key != recovery_key {
+        return Err(Error::refused(format!("account {id} already has a recovery key")).with_hint(
+            ": only that key can name its successor, with `matrixai account recover --recovery-key`",
+        ));
+    }
+    let value = json!({ "account": id, "recovery_key": hex::encode(recovery_key) });
+    output::show(context.format, &value, || format!("account {id} now has the recovery key {key}"));
+    Ok(())
+}
+
 /// Writes a password-encrypted copy of the current key.
 pub(super) fn backup(context: &CliContext, file: &Path) -> Result<()> {
     let signer = context.signer()?;

@@ -87,6 +87,12 @@ fn action(action: &Action) -> Kind {
         Action::AddNode { key, grpc, web } => {
             Kind::AddNode(v1::AddNode { key: key.to_vec(), grpc: grpc.clone(), web: web.clone() })
         }
+        Action::ReplaceNode { node, key, grpc, web } => Kind::ReplaceNode(v1::ReplaceNode {
+            node: node.0,
+            key: key.to_vec(),
+            grpc: grpc.clone(),
+            web: web.clone(),
+        }),
         Action::PromoteNode(node) => Kind::PromoteNode(v1::PromoteNode { node: node.0 }),
         Action::RemoveNode(node) => Kind::RemoveNode(v1::RemoveNode { node: node.0 }),
         Action::SetNodeAddress { node, grpc, web } => Kind::SetNodeAddress(v1::SetNodeAddress {

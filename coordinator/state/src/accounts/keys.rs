@@ -5,7 +5,10 @@
 //! which was derived from its first key, and its machines keep their keys.
 
 use crate::{
-    command::keys::{RecoverAccount, RotateKey, SetPayout},
+    command::{
+        CreateAccount,
+        keys::{RecoverAccount, RotateKey, SetPayout},
+    },
     context::Context,
     ids::{AccountId, Key},
     invariants::ensure,
@@ -41,6 +44,32 @@ pub(crate) fn rotate(
     replace(state, account, cmd.new_key);
     ctx.keep_envelope(account.0, false);
     ctx.event("account.rotated", account, format!("Account {account} rotated its key."));
+    Outcome::DONE
+}
+
+/// Handles a `CreateAccount` for an account that exists, which gives it its first recovery key. The
+/// current key gains no power by this, because it could already give the account away by a rotation.
+pub(crate) fn add_recovery_key(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    cmd: &CreateAccount,
+) -> Outcome {
+    let row = state.accounts.rows.get(&account).filter(|row| row.recovery_key.is_none());
+    let Some(key) = row.and(cmd.recovery_key) else { return Refusal::AccountExists.into() };
+    // A retired key may have been replaced because it had leaked.
+    if key == ctx.key || state.accounts.keys.get(&key) == Some(&KeyOwner::Retired(account)) {
+        return Refusal::BadKey.into();
+    }
+    if let Some(row) = state.accounts.rows.get_mut(&account) {
+        row.recovery_key = Some(Box::new(key));
+    }
+    ctx.keep_envelope(account.0, false);
+    ctx.event(
+        "account.recovery_key",
+        account,
+        format!("Account {account} now has a recovery key."),
+    );
     Outcome::DONE
 }
 

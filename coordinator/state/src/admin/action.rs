@@ -28,6 +28,7 @@ impl Action {
             Action::AddNode { .. }
             | Action::PromoteNode(_)
             | Action::RemoveNode(_)
+            | Action::ReplaceNode { .. }
             | Action::SetNodeAddress { .. } => Right::ProposeOperations,
             // Any participant may propose a benchmark campaign whose reward it pays itself.
             Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::Participate,
@@ -64,7 +65,10 @@ impl Action {
     /// Returns the refusal for the first precondition that does not hold.
     pub(super) fn check(&self, state: &State) -> Result<(), Refusal> {
         match self {
-            Action::AddNode { key, grpc, web } => nodes::check_add(state, key, grpc, web),
+            Action::AddNode { key, grpc, web } => nodes::check_add(state, key, (grpc, web), None),
+            Action::ReplaceNode { node, key, grpc, web } => {
+                nodes::replacement::check(state, *node, key, (grpc, web))
+            }
             Action::PromoteNode(node) => nodes::check_promote(state, *node),
             Action::RemoveNode(node) => nodes::check_remove(state, *node),
             Action::SetNodeAddress { node, grpc, web } => {
@@ -114,7 +118,12 @@ impl Action {
         proposal: ProposalId,
     ) -> Result<(), Refusal> {
         match self {
-            Action::AddNode { key, grpc, web } => nodes::add(state, ctx, *key, grpc, web),
+            Action::AddNode { key, grpc, web } => {
+                nodes::add(state, ctx, *key, (grpc, web));
+            }
+            Action::ReplaceNode { node, key, grpc, web } => {
+                nodes::replacement::begin(state, ctx, *node, *key, (grpc, web))
+            }
             Action::PromoteNode(node) => nodes::tolerance::promote(state, ctx, *node),
             Action::RaiseTolerance(tolerates) => nodes::tolerance::raise(state, ctx, *tolerates),
             Action::RemoveNode(node) => {

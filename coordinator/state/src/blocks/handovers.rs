@@ -5,6 +5,7 @@
 use crate::{
     context::Context,
     ids::{Hash, Key, NodeId},
+    nodes::replacement,
     outcome::Refusal,
     rows::{blocks::HandoverRow, nodes::NodeMembership},
     state::State,
@@ -46,7 +47,9 @@ struct PendingHandover {
 fn pending(state: &State) -> Option<PendingHandover> {
     let done = signed_count(state);
     let (number, from) = (done.saturating_add(1), voters_after(state, done));
-    let to = Voters::new(state.voters().map(|node| node.key), state.tolerates());
+    let leaving = replacement::leaving(state);
+    let staying = state.voters().filter(|node| !leaving.contains(&node.id));
+    let to = Voters::new(staying.map(|node| node.key), state.tolerates());
     let started = state.blocks.handovers.get(&number).filter(|_| voters_after(state, number) == to);
     let signatures = started.map(|row| row.signatures.clone()).unwrap_or_default();
     (from != to).then_some(PendingHandover { number, from, to, signatures })
@@ -144,5 +147,6 @@ pub(super) fn sign(
         state.blocks.handover_tolerances.remove(&number);
     }
     state.blocks.handovers.insert(number, HandoverRow { keys: to.keys, signatures });
+    replacement::complete(state, ctx);
     Ok(())
 }

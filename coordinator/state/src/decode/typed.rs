@@ -353,6 +353,12 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::AddNode(c) => {
             Action::AddNode { key: array("key", &c.key)?, grpc: c.grpc, web: c.web }
         }
+        Kind::ReplaceNode(c) => Action::ReplaceNode {
+            node: NodeId(c.node),
+            key: array("key", &c.key)?,
+            grpc: c.grpc,
+            web: c.web,
+        },
         Kind::PromoteNode(c) => Action::PromoteNode(NodeId(c.node)),
         Kind::RemoveNode(c) => Action::RemoveNode(NodeId(c.node)),
         Kind::SetNodeAddress(c) => {

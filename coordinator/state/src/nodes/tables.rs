@@ -10,6 +10,8 @@ subsystem! {
         pub(super) tolerates: Table<(), u32, 4> = "tolerates",
         /// The ledger time at which each announced learner becomes a voter, in ms.
         pub(super) promotions: Table<NodeId, u64, 4> = "promotions",
+        /// The voter whose place each new coordinator takes, until that voter is removed.
+        pub(super) replacements: Table<NodeId, NodeId, 4> = "node_replacements",
     }
 }
 

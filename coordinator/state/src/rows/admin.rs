@@ -151,4 +151,15 @@ pub enum Action {
     SetStoragePrice(Money),
     /// Action 101 lifts the suspension of a machine that was proven wrong.
     PardonMachine(MachineId),
+    /// Action 16 adds a coordinator that takes the place of a voter.
+    ReplaceNode {
+        /// The voter that is removed once the new coordinator votes.
+        node: NodeId,
+        /// The new coordinator's key.
+        key: Key,
+        /// The `host:port` of the new coordinator's gRPC server.
+        grpc: String,
+        /// The `host:port` of the new coordinator's web server.
+        web: String,
+    },
 }

@@ -40,6 +40,7 @@ pub(super) const TEMPLATES: &[&str] = &[
     "propose do=promote node=N",
     "propose do=remove node=N",
     "propose do=move node=N port=N",
+    "propose do=replace node=N key=A port=N",
     "propose do=fee bp=N",
     "propose do=limits of=A rate=N burst=N open_max=N",
     "propose do=limits open_max=N",

@@ -58,6 +58,10 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "add_node" => {
             Kind::AddNode(v1::AddNode { key: key(args.required("key")).to_vec(), grpc, web })
         }
+        "replace" => {
+            let key = key(args.required("key")).to_vec();
+            Kind::ReplaceNode(v1::ReplaceNode { node, key, grpc, web })
+        }
         "promote" => Kind::PromoteNode(v1::PromoteNode { node }),
         "tolerate" => {
             Kind::RaiseTolerance(v1::RaiseTolerance { tolerates: args.number("of", 0) as u32 })
