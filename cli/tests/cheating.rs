@@ -280,7 +280,7 @@ fn colluders_cannot_choose_their_units() {
     });
     // New machines are sampled first, and the colluders are the majority of those. Some of them may
     // have been caught by now.
-    cluster.drill(["fgemm", "384,384,384,4,0"], 12, "every machine is measured", |cluster| {
+    cluster.drill_fgemm(12, "every machine is measured", |cluster| {
         let measured = |row: &Value| {
             row["measured"].as_array().unwrap().iter().any(|speed| speed["provisional"] == false)
         };

@@ -237,14 +237,16 @@ impl Cluster {
             let speeds = machine["measured"].as_array().unwrap();
             speeds.iter().any(|speed| speed["kernel"] == "fgemm" && speed["provisional"] == false)
         };
-        self.drill(
-            ["fgemm", "384,384,384,4,0"],
-            2 * count,
-            "every machine is measured",
-            |cluster| {
-                cluster.run(&["market", "list", "--all"]).as_array().unwrap().iter().all(measured)
-            },
-        );
+        self.drill_fgemm(2 * count, "every machine is measured", |cluster| {
+            cluster.run(&["market", "list", "--all"]).as_array().unwrap().iter().all(measured)
+        });
+    }
+
+    /// Works like [`Self::drill`] with `fgemm` units that become longer. An idle, fast core finishes the
+    /// first ones within one tick of the ledger's clock, which gives no speed sample.
+    pub fn drill_fgemm(&self, units: usize, description: &str, condition: impl Fn(&Self) -> bool) {
+        let params = |campaign: u32| format!("384,384,384,{},0", 4 << (campaign / 2).min(5));
+        self.drill_with(("fgemm", params), units, description, condition);
     }
 
     /// Publishes work units for a kernel, and more whenever they run out, until the condition
@@ -257,12 +259,24 @@ impl Cluster {
         description: &str,
         condition: impl Fn(&Self) -> bool,
     ) {
+        self.drill_with((kernel, |_| params.to_owned()), units, description, condition);
+    }
+
+    /// Works like [`Self::drill`], with parameters that depend on the number of earlier campaigns.
+    fn drill_with(
+        &self,
+        (kernel, params): (&str, impl Fn(u32) -> String),
+        units: usize,
+        description: &str,
+        condition: impl Fn(&Self) -> bool,
+    ) {
+        let campaigns = std::cell::Cell::new(0);
         let publish = |units: usize| {
             self.run(&[
                 "drill",
                 "publish",
                 kernel,
-                params,
+                &params(campaigns.replace(campaigns.get() + 1)),
                 "--units",
                 &units.to_string(),
                 "--key",

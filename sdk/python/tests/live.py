@@ -1,5 +1,6 @@
 """A real coordinator and real workers on loopback, set up with the same subcommands that a user would run."""
 
+import itertools
 import json
 import os
 import subprocess
@@ -77,6 +78,8 @@ class Live:
 
     def measure(self) -> None:
         """Benchmarks until every machine can be offered. Machines are sampled at random, so no count is certain."""
+        # An idle, fast core finishes a short unit within one tick of the ledger's clock, which gives no speed sample.
+        lengths = (4 << min(campaign // 2, 5) for campaign in itertools.count())
 
         def is_measured() -> bool:
             speeds = [row["measured"] for row in self.market()]
@@ -85,7 +88,7 @@ class Live:
             drilling = self.run("operator", "drill", "status")
             is_open = any(unit["state"] in ("open", "revealing") for unit in drilling["units"])
             if not is_open and all(campaign["drawn"] == campaign["units"] for campaign in drilling["campaigns"]):
-                self.run("operator", "drill", "publish", "fgemm", "384,384,384,4,0", "--units=4")
+                self.run("operator", "drill", "publish", "fgemm", f"384,384,384,{next(lengths)},0", "--units=4")
             return False
 
         until("every machine is measured", is_measured)
