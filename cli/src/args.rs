@@ -22,6 +22,8 @@ mod pool;
 mod power;
 mod predict;
 mod proof;
+#[cfg(test)]
+mod quantity_tests;
 mod relay;
 mod rent;
 mod serve;

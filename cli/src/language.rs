@@ -33,12 +33,25 @@ fn places(machines: &[(&[u8], u128)]) -> Value {
     machines.iter().map(place).collect()
 }
 
-/// Formats the lines of a report that suggest how to use the model in `directory`.
-fn next_steps(directory: &str) -> String {
+/// Formats the lines of a report that suggest how to use the model in `directory`. `is_raw` says
+/// that it was trained without its chat template, which `generate` must then leave out too.
+fn next_steps(directory: &str, is_raw: bool) -> String {
     if Pretrained::base_listing(Some(directory), None, &crate::inputs::reader()).is_some() {
         return line("Next", &format!("matrixai serve --model {directory:?} --budget 5"));
     }
-    let generate = line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""));
+    let raw = if is_raw { " --raw" } else { "" };
+    let generate = line("Next", &format!("matrixai generate{raw} {directory:?} \"PROMPT\""));
     let serve = line("", &format!("matrixai serve --here --model {directory:?}"));
     format!("{generate}\n{serve}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_is_prompted_as_it_was_trained() {
+        assert!(next_steps("model", true).contains("matrixai generate --raw \"model\""));
+        assert!(next_steps("model", false).contains("matrixai generate \"model\""));
+    }
 }

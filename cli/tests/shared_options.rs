@@ -50,6 +50,50 @@ fn every_command_applies_a_condition_on_the_price_to_its_order() {
     assert_eq!(Vec::from_iter(workers_in(&cluster, machines)), [2], "{answered}");
 }
 
+/// Returns a plan of each command that rents machines, with the options in place of `OPTIONS`.
+fn plans(options: &str) -> [String; 5] {
+    let serve = SERVE.replace(" --budget 5", "");
+    [
+        "run OPTIONS --rent 2 --plan -- true".to_owned(),
+        format!("{TABLE} OPTIONS --machines 2 --plan"),
+        format!("{TRAIN} OPTIONS --machines 2 --plan"),
+        format!("{INFER} OPTIONS --machines 2 --out answers --plan"),
+        format!("{serve} OPTIONS --plan"),
+    ]
+    .map(|line| line.replace("OPTIONS", options))
+}
+
+#[test]
+fn every_command_checks_its_budget_and_rents_only_from_trusted_owners() {
+    let cluster = order_book(3);
+    let attempt = |line: &str| {
+        cluster.attempt(&Vec::from_iter(["--key=buyer.key"].into_iter().chain(line.split(' '))))
+    };
+    for (options, expected) in [
+        ("--budget 1,5", "`1,5` is not an amount"),
+        ("--budget 0.0000000001", "at most 9 decimals"),
+        ("--budget 1 --trust alice", "is neither `self`"),
+        ("--budget 1 --trust self,none", "cannot be combined"),
+    ] {
+        for line in plans(options).into_iter().chain([format!("rent --image debian {options}")]) {
+            let (status, error) = attempt(&line).expect_err(&line);
+            assert!(status == 2 && error.contains(expected), "{line}: {status}, {error}");
+        }
+    }
+
+    // The machine of the first owner is the cheapest.
+    let [second, third] = [2, 3].map(|number| {
+        let account = cluster.run(&["account", "show", &format!("--key=trainer-{number}.key")]);
+        account["account"].as_str().unwrap().to_owned()
+    });
+    for line in plans(&format!("--budget 1 --trust {second},{third}")) {
+        let plan = attempt(&line).expect(&line);
+        let places = plan.pointer("/rent/machines").unwrap_or(&plan["places"]);
+        let planned = workers_in(&cluster, places);
+        assert!(!planned.is_empty() && !planned.contains(&0), "{line}: {plan}");
+    }
+}
+
 #[test]
 fn a_training_that_ends_early_says_so_and_moves_a_paid_model_aside() {
     let cluster = order_book(2);
@@ -65,6 +109,7 @@ fn a_training_that_ends_early_says_so_and_moves_a_paid_model_aside() {
     cluster.follow(&hex::decode(job).unwrap(), "a segment is done", |job| job.rounds_done >= 1);
     let (_, refusal) = buyer(&cluster, &format!("{TRAIN} --plan")).unwrap_err();
     assert!(refusal.contains(&format!("2 machines, and `matrixai stop {job:.10}`")), "{refusal}");
+    assert!(refusal.contains(&format!("run `matrixai job watch {job:.10}`")), "{refusal}");
     buyer(&cluster, &format!("stop {job}")).unwrap();
     let receipt = buyer(&cluster, &format!("job result {job} --model model")).unwrap();
     assert!(receipt["ended_early"] == true && receipt["steps_wanted"] == 3000, "{receipt}");

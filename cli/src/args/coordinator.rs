@@ -19,10 +19,10 @@ pub(crate) struct AccessArgs {
     /// address, as behind a port forward. A port replaces that of --grpc.
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
-    /// Start the first coordinator of a new cluster of SIZE coordinators, or of three if SIZE is
+    /// Start the first coordinator of a new cluster of N coordinators, or of three if N is
     /// omitted. The coordinator creates a certificate authority in its data directory, and prints a
     /// join token for each of the others.
-    #[arg(long, value_name = "SIZE", num_args = 0..=1, default_missing_value = "3", value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3", value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) new_cluster: Option<u8>,
     /// Join token from the first coordinator or from `cluster invite`, which this coordinator
     /// exchanges for its TLS certificate. Needed only at the first start.

@@ -32,6 +32,7 @@ use matrixai_client::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_views as views;
 use serde_json::{Value, json};
+use std::convert::identity;
 
 const TABLE_EXTENSIONS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "ods"];
 /// The consequences of `job delete` for a job that has not ended.
@@ -250,19 +251,32 @@ pub(crate) async fn cancel(
     let ids = resolve_open_jobs(context, jobs).await?;
     saves::confirm_loss(context, &ids).await?;
     let cancel = |job| Kind::CancelJob(v1::CancelJob { job });
-    let result = match apply_to_ids(context, &ids, success_text, cancel).await {
-        // A script gets a single value, which must also tell it whether work was lost.
-        Ok(mut applied) if context.format == output::Format::Json => {
-            saves::print_final_saves(context, &ids).await.add_to(&mut applied.value);
-            return applied.print(context);
-        }
-        Ok(applied) => applied.print(context),
-        Err(error) => Err(error),
-    };
+    let result =
+        match apply_to_ids(context, &ids, success_text, cancel, explain_late_cancellation).await {
+            // A script gets a single value, which must also tell it whether work was lost.
+            Ok(mut applied) if context.format == output::Format::Json => {
+                saves::print_final_saves(context, &ids).await.add_to(&mut applied.value);
+                return applied.print(context);
+            }
+            Ok(applied) => applied.print(context),
+            Err(error) => Err(error),
+        };
     if result.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Refused) {
         saves::print_final_saves(context, &ids).await;
     }
     result
+}
+
+/// Explains `wrong_state`, with which the ledger refuses to cancel only a training that has nothing
+/// left to compute.
+fn explain_late_cancellation(error: Error) -> Error {
+    match error.name() {
+        "wrong_state" => error.with_hint(
+            ", because its training is complete and is being verified. `matrixai job watch` \
+             follows it to its end",
+        ),
+        _ => error,
+    }
 }
 
 /// Submits the same command for one or more jobs. A refusal for one job does not affect the others.
@@ -272,9 +286,8 @@ async fn apply_to_jobs(
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
 ) -> Result<()> {
-    apply_to_ids(context, &resolve_open_jobs(context, jobs).await?, success_text, command)
-        .await?
-        .print(context)
+    let ids = resolve_open_jobs(context, jobs).await?;
+    apply_to_ids(context, &ids, success_text, command, identity).await?.print(context)
 }
 
 async fn resolve_open_jobs(context: &CliContext, jobs: &[String]) -> Result<Vec<Vec<u8>>> {
@@ -290,9 +303,10 @@ async fn apply_to_ids(
     ids: &[Vec<u8>],
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
+    explain: fn(Error) -> Error,
 ) -> Result<Applied> {
     if let [id] = ids {
-        return context.apply(command(id.clone()), success_text).await;
+        return context.apply(command(id.clone()), success_text).await.map_err(explain);
     }
     let (client, signer) = (context.client().await?, context.signer()?);
     let outcomes = client.submit(&signer, ids.iter().cloned().map(command).collect()).await?;
@@ -304,7 +318,7 @@ async fn apply_to_ids(
     let result = if refused.is_some() { "refused" } else { "done" };
     let line = |(id, of): (String, &v1::Outcome)| match of.code {
         0 => format!("{success_text}: {id}"),
-        _ => format!("{id}: {}", refusal(of).message_with_hint()),
+        _ => format!("{id}: {}", explain(refusal(of)).message_with_hint()),
     };
     Ok(Applied {
         value: json!({ "result": result, "jobs": values }),
@@ -433,4 +447,19 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
                 .to_owned(),
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_late_cancellation_is_explained_by_the_verification() {
+        let explained = |name: &str| {
+            let outcome = v1::Outcome { name: name.to_owned(), ..v1::Outcome::default() };
+            explain_late_cancellation(refusal(&outcome)).message_with_hint()
+        };
+        assert!(explained("wrong_state").contains("is being verified"));
+        assert!(!explained("not_your_job").contains("is being verified"));
+    }
 }

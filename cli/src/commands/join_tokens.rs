@@ -51,7 +51,7 @@ pub(super) fn initial_members(data: &Path) -> Result<InitialMembers> {
         ))
         .with_hint(
             ": start the others with --token, or restart the first one with a smaller \
-             --new-cluster SIZE",
+             --new-cluster N",
         ));
     }
     for (number, node) in (1..).zip(&nodes) {

@@ -217,7 +217,9 @@ pub(crate) async fn save_results(
         Error::refused(text).named("diverged")
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
-        true => next_steps(&directory.display().to_string()),
+        true => {
+            next_steps(&directory.display().to_string(), prepared.is_some_and(LanguageJob::is_raw))
+        }
         false => line(
             "Next",
             &format!("matrixai predict {:?} FILE.csv", directory.join("model.safetensors")),

@@ -230,7 +230,7 @@ pub(super) fn conclude(
     let mut page = steps.lines(training_run.spec.steps());
     page.extend(report.failure.map(|reason| line("Failure", &output::one_line(&reason))));
     page.extend([line("Root", &root), line("Saved", &directory)]);
-    page.extend(options.tokens.is_none().then(|| next_steps(&directory)));
+    page.extend(options.tokens.is_none().then(|| next_steps(&directory, options.raw)));
     value["root"] = json!(root);
     value["model_path"] = json!(directory);
     let verdict = if steps.interrupted {

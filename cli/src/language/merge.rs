@@ -59,6 +59,6 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     metadata.write(&saved.load(args.threads)?, &directory)?;
     let directory = directory.display().to_string();
     value["model_path"] = json!(directory);
-    let page = [line("Saved", &directory), next_steps(&directory)];
+    let page = [line("Saved", &directory), next_steps(&directory, false)];
     Ok(LocalOutcome { value, page: page.join("\n"), verdict: Ok(()) })
 }

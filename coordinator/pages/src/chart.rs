@@ -23,7 +23,7 @@ const COLOURS: usize = 4;
 
 /// The maximum numbers of data markers and axis labels. Longer series are thinned out.
 const MARKS_MAX: usize = 40;
-const LABELS_MAX: usize = 7;
+const LABELS_MAX: u32 = 7;
 
 /// One line of a chart: the first of a chart is drawn as the training curve, the second as the
 /// validation curve.
@@ -216,14 +216,13 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
         legend.push(html("<li class=\"{}\">{}</li>", &[&class, &text]));
         summary.push(text);
     }
-    let label = |at: usize| {
-        let round = first_round + at as u32;
+    let label = |round: u32| {
         html(
             "<text class=\"below\" x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             &[&coordinate(x(round)), &coordinate(HEIGHT - 6.0), &round],
         )
     };
-    let labels: Html = sample_indices(span as usize + 1, LABELS_MAX).map(label).collect();
+    let labels: Html = ticks(first_round, last_round).map(label).collect();
     let (target, wanted) = target
         .map(|(level, words)| (line(y(level), "target", ""), html("<li>{}</li>", &[&words])))
         .unwrap_or_default();
@@ -304,6 +303,14 @@ fn sample_indices(count: usize, max: usize) -> impl Iterator<Item = usize> {
     (0..count).rev().step_by(step)
 }
 
+/// Returns the labels of an axis from `first` to `last`: the multiples of 1, 2 or 5 times a power of
+/// ten, with the smallest such step that gives at most [`LABELS_MAX`] labels.
+fn ticks(first: u32, last: u32) -> impl Iterator<Item = u32> {
+    let mut steps = (0..9).flat_map(|power| [1, 2, 5].map(|factor| factor * 10_u32.pow(power)));
+    let step = steps.find(|step| (last - first) / step < LABELS_MAX).unwrap_or(1_000_000_000);
+    (first.div_ceil(step)..=last / step).map(move |multiple| multiple * step)
+}
+
 fn coordinate(value: f64) -> String {
     format!("{value:.1}")
 }
@@ -352,6 +359,16 @@ mod tests {
             text.matches("<circle").count()
         );
         assert!(text.contains(">1000</text>"), "{text}");
+    }
+
+    #[test]
+    fn an_axis_is_labelled_at_round_numbers() {
+        let labels = |first, last| Vec::from_iter(ticks(first, last));
+        assert_eq!(labels(0, 1_200), [0, 200, 400, 600, 800, 1_000, 1_200]);
+        assert_eq!(labels(1, 693), [100, 200, 300, 400, 500, 600]);
+        assert_eq!(labels(0, 7), [0, 2, 4, 6]);
+        assert_eq!(labels(7, 7), [7]);
+        assert_eq!(labels(0, u32::MAX).len(), 5);
     }
 
     #[test]

@@ -62,6 +62,12 @@ impl EarlierRentals {
         jobs.truncate(NAMED_MAX);
         Some(format!("{subject} {machines}, and `matrixai stop {}` {frees} {them}", jobs.join(" ")))
     }
+
+    /// Returns a hint on how to wait for the machines of one of the jobs, unless they rent none.
+    pub fn waiting_hint(&self) -> Option<String> {
+        let job = short_id(&self.rentals.first()?.0);
+        Some(format!(". To wait, run `matrixai job watch {job}` and then repeat this command"))
+    }
 }
 
 /// Returns the agreements of an account's jobs, including closed ones, by job.

@@ -146,10 +146,10 @@ impl LanguageJob {
         };
         let plan = match plan {
             Err(error) if error.name() == "no_machines" => {
-                let earlier = EarlierRentals::of(client, &market.buyer).await?.describe();
-                return Err(
-                    error.with_detail(earlier.map(|text| format!("; {text}")).unwrap_or_default())
-                );
+                let earlier = EarlierRentals::of(client, &market.buyer).await?;
+                let detail = earlier.describe().map(|text| format!("; {text}")).unwrap_or_default();
+                let hint = earlier.waiting_hint().unwrap_or_default();
+                return Err(error.with_detail(detail).with_hint(hint));
             }
             planned => planned?,
         };

@@ -53,6 +53,7 @@ pub struct LanguageJob {
     pub(super) uses_default_steps: bool,
     /// Whether the user left the choice of recomputation open.
     pub(super) may_recompute: bool,
+    pub(super) is_raw: bool,
     /// The fuel that the plan expects the reward programs to use for one prompt, which the trial sets.
     pub(super) expected_fuel: u64,
     pub(super) tokens: TokenDataset,
@@ -74,6 +75,11 @@ impl LanguageJob {
     /// Fails if an option is invalid, or if the data or the base model cannot be read or used.
     pub fn prepare(options: &LanguageOptions, reader: &InputReader) -> Result<Self> {
         Self::prepare_if(options, reader, &|_| Ok(()))
+    }
+
+    /// Returns whether the answers are trained as plain continuations, without the chat template.
+    pub const fn is_raw(&self) -> bool {
+        self.is_raw
     }
 
     /// Works like [`prepare`](Self::prepare), but first lets `admit` reject the model before any
@@ -220,6 +226,7 @@ impl LanguageJob {
             sync: options.sync,
             step_spec,
             uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
+            is_raw: options.raw,
             may_recompute: options.recompute.is_none(),
             expected_fuel: 0,
             tokens,
