@@ -121,7 +121,7 @@ impl ClusterBuilder {
     }
 
     /// Bootstraps the coordinators that a cluster has already started.
-    pub(super) fn init(self, cluster: Cluster, proxy: impl Fn(&str) -> String) -> Cluster {
+    pub(super) fn init(self, mut cluster: Cluster, proxy: impl Fn(&str) -> String) -> Cluster {
         let admin = cluster.run(&["account", "key", "--key", "operator.key"]);
         let line = format!(
             "cluster init --test --beat-ms 200 --stake 0 --dispute-s {} --admin {}",
@@ -136,6 +136,7 @@ impl ClusterBuilder {
         init.extend(self.flags.iter().map(String::as_str));
         init.extend(nodes.iter().flat_map(|node| ["--node", node]));
         cluster.run(&init);
+        cluster.drills_on_request = !self.measuring;
         cluster
     }
 }

@@ -62,6 +62,8 @@ pub fn minor(amount: &Value) -> i128 {
 pub struct Cluster {
     /// The path of the CA certificate, if the cluster uses TLS.
     ca: Option<String>,
+    /// Whether the cluster is known to run only the benchmark work units that its test publishes.
+    drills_on_request: bool,
     pub home: TempDir,
     pub coordinators: Vec<Process>,
     pub workers: Vec<Process>,
@@ -139,7 +141,13 @@ impl Cluster {
 
     fn empty() -> Self {
         let home = tempfile::tempdir().unwrap();
-        Self { ca: None, home, coordinators: Vec::new(), workers: Vec::new() }
+        Self {
+            ca: None,
+            drills_on_request: false,
+            home,
+            coordinators: Vec::new(),
+            workers: Vec::new(),
+        }
     }
 
     pub fn addresses(&self) -> Vec<String> {
@@ -204,6 +212,11 @@ impl Cluster {
             self.workers.push(Process::start(&directory, &args));
         }
         self.measure_workers();
+        // A work unit that ends between a plan and its order could take a machine below the speed
+        // that the order requires. Earlier workers may be rented, and would hold up their units.
+        if self.drills_on_request && self.workers.len() == limits.len() {
+            self.until("every benchmark work unit is decided", Self::is_drilled);
+        }
         for (number, worker) in self.workers.iter().enumerate() {
             let (key, price) = (format!("trainer-{}.key", number + 1), format!("0.{}", 5 + number));
             self.run(&[
