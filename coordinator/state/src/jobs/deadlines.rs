@@ -30,6 +30,9 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
             let text = "Its rental ended before its training was complete.";
             early::end(state, ctx, job, JobState::Expired, CloseReason::Expired, text);
         }
+        (JobState::Training, Stage::Reducing) if early::is_abandoned(state, row, ctx.now_ms) => {
+            early::abandon_reduction(state, ctx, job);
+        }
         (JobState::Training, Stage::Reducing) if stage_over => on_reduce_due(state, ctx, job),
         (JobState::Verifying, _) if stage_over => verdicts::refereed::on_deadline(state, ctx, job),
         (

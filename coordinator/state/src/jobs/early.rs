@@ -13,12 +13,16 @@ use crate::{
     ids::{JobId, MachineId},
     leases,
     rows::{
-        jobs::{JobRow, JobState, Stage},
+        jobs::{JobRow, JobState, MemberStatus, Stage},
         time::Timer,
     },
     state::State,
     verdicts::draw,
 };
+
+/// The time for which a job that is ending waits for a member to return and finish its last
+/// reduction, in ms.
+const RETURN_MS_MAX: u64 = 3_600_000;
 
 impl JobRow {
     /// Returns whether the last round has been computed and only its reduction remains.
@@ -61,6 +65,31 @@ pub(super) fn end(
             draw::commit(state, ctx, job);
         }
     }
+}
+
+/// Returns whether a job that was cancelled, or whose rental has ended, has waited long enough for
+/// any member to finish its last reduction. The wait begins anew with each verdict, because a paused
+/// member may have had to play until then.
+pub(super) fn is_abandoned(state: &State, row: &JobRow, now_ms: u64) -> bool {
+    let is_ending = now_ms > row.rental_end_ms() || state.jobs.cuts.contains(&row.id);
+    if !is_ending || !row.is_in_final_reduction() || row.active().next().is_some() {
+        return false;
+    }
+    let absent = row.members.iter().filter(|member| member.status == MemberStatus::Lost);
+    let seen_ms = absent.filter_map(|member| Some(state.machines.get(&member.machine)?.seen_ms));
+    // A member must not prolong the wait forever by reconnecting.
+    let left_ms = seen_ms.max().unwrap_or(0).min(row.rental_end_ms());
+    let since_ms = state.disputes.in_job(row.id).map(|of| of.decided_ms).fold(left_ms, u64::max);
+    !state.disputes.delay(row.id) && now_ms > since_ms.saturating_add(RETURN_MS_MAX)
+}
+
+/// Truncates a job to the newest model in its chain, because no member is left to reduce the round
+/// that follows it. A job that has only its initial model fails unpaid.
+pub(super) fn abandon_reduction(state: &mut State, ctx: &mut Context, job: JobId) {
+    let text = "None of its machines returned to complete its last round.";
+    let Some(row) = state.jobs.rows.get_mut(&job) else { return };
+    (row.stage, row.round) = (Stage::Computing, row.round.saturating_sub(1));
+    end(state, ctx, job, JobState::Failed, CloseReason::ProviderLost, text);
 }
 
 /// Discards the open round's leases and results, which are not part of the checkpoint chain.

@@ -171,7 +171,7 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
         complaints.first().filter(|_| refereed.is_none() && is_majority(complaints.len()))
     {
         let text = format!("Its members found the data wrong: {detail}");
-        return close(state, ctx, job, JobState::Failed, CloseReason::BadInput, &text);
+        return fail_or_wait(state, ctx, job, CloseReason::BadInput, &text);
     }
     if members == 0 || !is_complete {
         return;
@@ -185,7 +185,7 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
         winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied()))
     else {
         let text = "Its members disagree on the model and none has a majority.";
-        return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
+        return fail_or_wait(state, ctx, job, CloseReason::Undecided, text);
     };
     let (agreeing, dissenters): (Vec<_>, Vec<_>) =
         row.active().partition(|member| member.vote.as_ref() == winner);
@@ -217,6 +217,31 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
         }
     }
     close_round(state, ctx, job, (model, reading), alone);
+}
+
+/// Fails a job whose active members cannot produce the next model, unless a member that plays and has
+/// worked is absent. The active members then leave and the job waits for that member, or a buyer's
+/// accomplices could void all its work while it is paused.
+fn fail_or_wait(state: &mut State, ctx: &mut Context, job: JobId, reason: CloseReason, text: &str) {
+    let Some(row) = state.jobs.rows.get(&job) else { return };
+    let is_awaited = |member: &&Member| {
+        member.status == MemberStatus::Lost
+            && member.tasks > 0
+            && complaint(&member.vote).is_none()
+            && state.is_protected(job, member.machine)
+    };
+    let Some(awaited) = row.members.iter().find(is_awaited).map(|member| member.machine) else {
+        return close(state, ctx, job, JobState::Failed, reason, text);
+    };
+    for machine in row.active().map(|member| member.machine).collect::<Vec<_>>() {
+        failures::exclude(state, ctx, job, machine, MemberStatus::Left);
+    }
+    ctx.event(
+        "job.reduction_failed",
+        job,
+        format!("Job {job} waits for machine {awaited} to return. {text}"),
+    );
+    failures::advance(state, ctx, job);
 }
 
 /// Acts on the first objection to a delta by a member that plays, and returns whether there is one.

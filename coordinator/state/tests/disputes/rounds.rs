@@ -14,7 +14,7 @@ use matrixai_state::{
     closing::CloseReason,
     disputes::{DisputeStage, Subject, Verdict},
     ids::JobId,
-    jobs::{JobState, MemberStatus},
+    jobs::{JobState, MemberStatus, Stage},
     money::Money,
     verdicts::ReplayState,
 };
@@ -104,6 +104,68 @@ fn a_buyer_that_controls_all_other_members_pays_the_honest_one() {
             assert!(is_paid, "{name}, {others_play}: {}", sim.job(job).reason);
             sim.assert_paid_in_full(job, "m1");
             check_escrow(&sim, job);
+        }
+    }
+}
+
+#[test]
+fn members_that_report_bad_data_cannot_void_the_work_of_an_absent_one() {
+    for spec in specs(3) {
+        let mut sim = refereed_market(3, 3);
+        let job = start(&mut sim, 3, spec, JobState::Training);
+        run_until_computing(&mut sim, job, 1);
+        sim.kill("m1");
+        sim.workers[1..].iter_mut().for_each(|worker| worker.behaviour.bad_data = true);
+        sim.until("the job waits", |sim| sim.count("job.reduction_failed") == 1);
+        assert_eq!(["m2", "m3"].map(|name| sim.standing(job, name)), [MemberStatus::Left; 2]);
+        sim.revive("m1");
+        assert_eq!(sim.until_closed(job), JobState::Settled);
+        assert_eq!(models(&sim, job), expected_models(3, 2));
+        sim.assert_paid_in_full(job, "m1");
+        check_escrow(&sim, job);
+    }
+}
+
+/// Starts a job of two rounds on `m1`, which disappears before it has reduced the model `round`.
+fn lost_in_reduction(spec: v1::TrainingSpec, round: u32) -> (Sim, JobId) {
+    let mut sim = refereed_market(2, 2);
+    let job = sim.submit(1, spec, 7_200);
+    run_until_computing(&mut sim, job, round - 1);
+    sim.behaviour("m1").mute_reduce = true;
+    sim.until("the round is computed", |sim| sim.job(job).stage == Stage::Reducing);
+    sim.kill("m1");
+    (sim, job)
+}
+
+#[test]
+fn a_training_that_nobody_reduces_ends_with_its_rental_at_its_newest_model() {
+    for spec in specs(1) {
+        let (mut sim, job) = lost_in_reduction(spec, 2);
+        assert_eq!(sim.until_closed(job), JobState::Settled);
+        assert!(sim.job(job).closed_ms > sim.job(job).matched_ms + 7_200_000);
+        assert_eq!(models(&sim, job), expected_models(1, 1));
+        assert_eq!(sim.world.state.job_cut(job).unwrap().rounds_ordered, 2);
+        check_escrow(&sim, job);
+    }
+}
+
+#[test]
+fn a_cancelled_training_waits_an_hour_for_a_machine_to_reduce_its_only_round() {
+    for (spec, returns) in specs(1).iter().flat_map(|of| [(of, true), (of, false)]) {
+        let (mut sim, job) = lost_in_reduction(spec.clone(), 1);
+        let cancel = v1::command::Kind::CancelJob(v1::CancelJob { job: job.0.into() });
+        assert_eq!(outcome_name(sim.send("buyer", cancel)), "done");
+        sim.run_for(3_500_000);
+        assert_eq!(sim.job(job).state, JobState::Training);
+        if returns {
+            sim.behaviour("m1").mute_reduce = false;
+            sim.revive("m1");
+            assert_eq!(sim.until_closed(job), JobState::Settled);
+            sim.assert_paid_in_full(job, "m1");
+        } else {
+            assert_eq!(sim.until_closed(job), JobState::Failed);
+            assert!(sim.job(job).closed_ms < sim.job(job).matched_ms + 7_200_000);
+            check_refunded(&sim, job, CloseReason::ProviderLost);
         }
     }
 }
