@@ -213,8 +213,9 @@ impl Cluster {
         }
         self.measure_workers();
         // A work unit that ends between a plan and its order could take a machine below the speed
-        // that the order requires. Earlier workers may be rented, and would hold up their units.
-        if self.drills_on_request && self.workers.len() == limits.len() {
+        // that the order requires. The remaining units may never be drawn if there are too few
+        // machines, or if earlier ones are rented.
+        if self.drills_on_request && limits.len() >= 3 && self.workers.len() == limits.len() {
             self.until("every benchmark work unit is decided", Self::is_drilled);
         }
         for (number, worker) in self.workers.iter().enumerate() {
