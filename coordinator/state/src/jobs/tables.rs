@@ -106,13 +106,18 @@ impl Jobs {
         }
     }
 
-    /// Removes the checkpoints and segments that follow checkpoint `last` of a step-synchronous
-    /// job.
+    /// Removes the model after `round` rounds from a job's chain.
+    pub(crate) fn remove_model(&mut self, job: JobId, round: u32) {
+        self.rounds.remove(&(job, round));
+        self.readings.remove(&(job, round));
+        self.reducers.remove(&(job, round));
+    }
+
+    /// Removes the checkpoints and segments that follow checkpoint `last` of a job.
     pub(crate) fn truncate_chain(&mut self, job: JobId, last: u32) {
         let Some(row) = self.rows.get_mut(&job) else { return };
         for round in last.saturating_add(1)..=std::mem::replace(&mut row.round, last) {
-            self.rounds.remove(&(job, round));
-            self.readings.remove(&(job, round));
+            self.remove_model(job, round);
         }
         if let Some(checkpoint) = self.rounds.get_mut(&(job, last)) {
             checkpoint.shares.clear();
@@ -120,6 +125,7 @@ impl Jobs {
         let tasks = self.tasks.range((job, last, 0)..=(job, u32::MAX, u32::MAX));
         for key in tasks.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.tasks.remove(&key);
+            self.marks.remove(&key);
         }
     }
 

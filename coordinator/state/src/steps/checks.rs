@@ -190,6 +190,9 @@ pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job
             && election::eligible(state, row, *key, check).is_empty()
     });
     let Some((key @ (_, segment, position), check)) = undecidable else { return false };
+    if objections::awaits_absent_defender(state, ctx.now_ms, job) {
+        return false;
+    }
     let (prover, is_last_resort) =
         (check.work.machine, steps.closing_ms.is_some() || steps.undecided_rollbacks > 0);
     if election::is_orphaned(state, job, prover) {

@@ -4,7 +4,7 @@
 //! The deadlines are generous, because they only catch a machine or coordinator that is connected
 //! but makes no progress. A lost session is noticed much sooner.
 
-use super::{billing, tables::CheckKey};
+use super::{billing, objections, tables::CheckKey};
 use crate::{
     ids::{JobId, MachineId},
     jobs::language::LINK_BYTES_PER_MS,
@@ -92,6 +92,10 @@ pub(super) fn earliest(state: &State, now_ms: u64, job: JobId) -> Option<(u64, O
     // A dispute has its own clocks, and the job's deadlines start again after the verdict.
     if state.disputes.delay(job) {
         return Some((now_ms.saturating_add(leases::LEASE_MS_MIN), Overdue::Checkpoint));
+    }
+    // The deadlines start again whenever such a job advances, which is before the shortest one passes.
+    if objections::awaits_absent_defender(state, now_ms, job) {
+        return Some((now_ms.saturating_add(leases::LEASE_MS_MIN / 2), Overdue::Checkpoint));
     }
     if row.state == JobState::Verifying {
         return Some((steps.closing_ms?, Overdue::Delivery));

@@ -5,12 +5,16 @@
 //! A member that confirms them instead defends its check against each objector in turn. One honest
 //! member thus keeps correct shares, and also brings down false ones.
 
-use super::tables::CheckKey;
+use super::{election, tables::CheckKey};
 use crate::{
     context::Context,
     disputes::{claims, opening, vote},
     ids::{Hash, JobId, MachineId},
-    rows::disputes::Subject,
+    rows::{
+        disputes::Subject,
+        jobs::{Member, MemberStatus},
+        steps::ShareCheck,
+    },
     state::State,
 };
 
@@ -36,6 +40,27 @@ pub(super) fn withdraw(state: &mut State, key: CheckKey, machines: &[MachineId])
 /// Returns the machines that object to a check's shares.
 pub(super) fn objectors(state: &State, key: CheckKey) -> impl Iterator<Item = MachineId> {
     state.steps.objections.get(&key).into_iter().flatten().map(|(machine, _)| *machine)
+}
+
+/// Returns whether only an absent member could still defend contradicted shares of an eliminated prover.
+/// The job waits for that member for as long after the latest verdict as a party may be offline.
+pub(super) fn awaits_absent_defender(state: &State, now_ms: u64, job: JobId) -> bool {
+    let Some((row, _)) = state.training_step_rows(job) else { return false };
+    let lacks_defender = |(key, check): (CheckKey, &ShareCheck)| {
+        let is_awaited = |member: &Member| {
+            member.status == MemberStatus::Lost
+                && election::could_defend(state, key, member)
+                && objectors(state, key).all(|objector| objector != member.machine)
+        };
+        check.dissent.is_some()
+            && check.verifier.is_none()
+            && election::is_orphaned(state, job, check.work.machine)
+            && row.members.iter().any(is_awaited)
+            && election::eligible(state, row, key, check).is_empty()
+    };
+    let outage_ms = u64::from(state.disputes.outage_s()).saturating_mul(1_000);
+    state.steps.unverified_checks(job).any(lacks_defender)
+        && state.disputes.in_job(job).any(|of| now_ms < of.decided_ms.saturating_add(outage_ms))
 }
 
 /// Withdraws the objections of eliminated members, and has the others challenge any verifier that has

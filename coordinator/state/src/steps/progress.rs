@@ -57,6 +57,9 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     if !is_open(state, job) {
         return;
     }
+    if objections::awaits_absent_defender(state, ctx.now_ms, job) {
+        deadlines::restart(state, ctx.now_ms, job);
+    }
     enforce_deadlines(state, ctx, job);
     aggregator::replace_if_lost(state, ctx, job);
     checkpoints::decide_bad_data(state, ctx, job);
@@ -68,7 +71,10 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     while checks::roll_back_if_undecidable(state, ctx, job) {
         staff(state, ctx, job);
     }
-    election::elect_verifiers(state, ctx.now_ms, job);
+    // A member that is left alone would check its own shares, and could contradict them to cause a rollback.
+    if !objections::awaits_absent_defender(state, ctx.now_ms, job) {
+        election::elect_verifiers(state, ctx.now_ms, job);
+    }
     deadlines::arm(state, ctx.now_ms, job);
     for member in state.jobs.get(&job).into_iter().flat_map(|row| row.active()) {
         ctx.notify_machine(member.machine);

@@ -85,10 +85,23 @@ pub(super) fn roll_back(
     ctx.event("job.rolled_back", job, format!("{text} Job {job} returns to step {step}."));
     let active: Vec<MachineId> = row.active().map(|member| member.machine).collect();
     ending::discard_unverified(state, ctx, job);
+    if cause == Conviction {
+        discard_initial_checkpoint(state, job);
+    }
     for machine in active {
         members::end_lease(state, ctx, job, machine);
     }
     if matches!(cause, Aggregator | Disagreement | Stall) {
         aggregator::replace(state, ctx, job);
+    }
+}
+
+/// Discards checkpoint 0 if no segment has been verified. Accomplices may have agreed on a false one
+/// while an honest member was absent, which would then fail whenever it reports the correct one.
+fn discard_initial_checkpoint(state: &mut State, job: JobId) {
+    if state.steps.get(&job).is_some_and(|steps| steps.verified == 0) {
+        state.steps.agreed.remove(&(job, 0));
+        state.steps.remove_votes(job, |_, _, _| true);
+        state.jobs.remove_model(job, 0);
     }
 }

@@ -56,6 +56,8 @@ pub enum MemberFault {
     /// As a prover, the member repeats the false fingerprints of its verifier.
     RepeatsFalseFingerprints,
     FalseWeights,
+    /// The member reports false weights for checkpoint 0 only.
+    FalseInitialWeights,
     /// The member reports other records than the rest, as if the aggregator had deceived it.
     OtherRecords,
     ReportsNoCheckpoints,
@@ -348,6 +350,8 @@ impl StepCluster {
         let before = &self.segments[..round as usize];
         let records = before.last().map_or(&[][..], Vec::as_slice);
         let weights = weights_after(before.iter().flatten().map(|record| record.total));
+        let is_forged = round == 0 && self.has(machine, MemberFault::FalseInitialWeights);
+        let weights = if is_forged { [1; 32] } else { weights };
         let unless = |fault, hash: Hash| {
             if round > 0 && self.has(machine, fault) { sha256(&[&hash]) } else { hash }.to_vec()
         };

@@ -1,11 +1,11 @@
 //! Disputes in step-synchronous training. `m1` is the honest provider unless a test says otherwise.
 
-use super::cluster::{MemberFault, StepCluster};
+use super::cluster::{MemberFault, StepCluster, expected_weights};
 use crate::{
     common::language::steps::step_spec,
     sim::{
-        jobs::{check_escrow, check_refunded},
-        referee::{refereed_market, staked_market},
+        jobs::{check_escrow, check_refunded, models},
+        referee::{OUTAGE_S, refereed_market, staked_market},
     },
 };
 use matrixai_proto::v1::dispute_case::Claim;
@@ -150,6 +150,46 @@ fn an_accomplice_that_loses_on_purpose_forces_no_rollback() {
     let verdicts = cluster.sim.verdicts();
     assert!(verdicts.contains(&Some(Verdict::DefenderLost)), "{verdicts:?}");
     assert_eq!((cluster.summary().rollbacks, cluster.sim.convicted()), (0, vec!["m3"]));
+}
+
+#[test]
+fn a_job_waits_for_an_absent_member_that_can_defend_an_accomplices_shares() {
+    for returns in [true, false] {
+        let mut cluster = start(3, 3);
+        cluster.sim.behaviour("m2").mute_dispute = true;
+        cluster.inject("m3", MemberFault::SlandersAccomplices);
+        cluster.until("a dispute is open", |of| !of.sim.verdicts().is_empty());
+        cluster.sim.kill("m1");
+        let agreed = cluster.row().rounds_done();
+        cluster.until("m2 has lost", |of| of.sim.verdicts().iter().any(Option::is_some));
+        (0..OUTAGE_S - 10).for_each(|_| cluster.tick());
+        assert_eq!(cluster.sim.count("job.false_share"), 0);
+        if returns {
+            cluster.sim.revive("m1");
+            assert_paid(&mut cluster, "m1", agreed, "");
+        } else {
+            cluster.until_closed();
+        }
+        assert_eq!(cluster.has_event("job.false_share", "no member defends"), !returns);
+    }
+}
+
+#[test]
+fn a_false_initial_checkpoint_that_was_agreed_without_the_honest_member_is_discarded() {
+    let mut sim = staked_market(3, 3);
+    ["m1", "m2"].into_iter().for_each(|name| sim.upgrade(name));
+    sim.run("m3", "capacity containers=none step_sync=yes");
+    let mut cluster = StepCluster::start_for(sim, 3, step_spec(160, false, 0), RENTAL_S);
+    for name in ["m2", "m3"] {
+        cluster.inject(name, MemberFault::FalseInitialWeights);
+        cluster.inject(name, MemberFault::ReportsNoChecks);
+    }
+    cluster.sim.kill("m1");
+    cluster.until("checkpoint 0 is agreed", |of| of.sim.count("job.round") > 0);
+    cluster.sim.revive("m1");
+    assert_paid(&mut cluster, "m1", 1, "");
+    assert_eq!((cluster.member("m1").failures, cluster.sim.convicted()), (0, vec!["m2"]));
+    assert_eq!(models(&cluster.sim, cluster.job)[0], expected_weights(0));
 }
 
 #[test]
