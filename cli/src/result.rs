@@ -55,6 +55,7 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
     text.push_str(&cost_lines(job));
     let verdict = extras.upheld_challenge.as_ref().map_or_else(|| verdict(job), overturned);
     text.push_str(&format!("Verified  {verdict}\n"));
+    text.extend(views::rollback_text(job).map(|text| format!("Repeated  {text}\n")));
     if extras.tolerates > 0 {
         text.push_str(&tolerance_line(extras.tolerates.into()));
     }
@@ -325,6 +326,14 @@ mod tests {
         let check = &mut job.proof.get_or_insert_default().replayed[0];
         (check.prover, check.state) = (vec![0x22; 20], "equal".to_owned());
         assert!(verdict(&job).starts_with("yes"), "its only segment was replayed");
+        job.shares[1].tasks = 2;
+        assert!(verdict(&job).starts_with("not fully"));
+        let proof = job.proof.get_or_insert_default();
+        proof.suspects.push(proof.replayed[0].clone());
+        assert!(
+            verdict(&job).starts_with("yes"),
+            "the other one was replayed after its conviction"
+        );
         job.proof.get_or_insert_default().replayed[0].verifier = vec![0x22; 20];
         assert!(verdict(&job).starts_with("not fully: no other owner was left to check 1 segment"));
     }

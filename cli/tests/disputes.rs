@@ -7,6 +7,7 @@
 mod accomplice;
 mod alerts;
 mod mishaps;
+mod rollback;
 
 use crate::{
     cheating::status,

@@ -104,14 +104,13 @@ fn panel(job: &v1::Job, live: Option<&v1::TrainingProgress>) -> (String, Vec<Str
 
 /// Returns one line per machine of a job that trains on a table, shown below its progress.
 fn machines(job: &v1::Job) -> Vec<String> {
-    let replays = job.proof.as_ref().map_or(&[][..], |proof| &proof.replayed);
+    let replays =
+        || job.proof.iter().flat_map(|proof| proof.replayed.iter().chain(&proof.suspects));
     let line = |share: &v1::Share| {
         let assigned: u64 = share.tasks_per_round.iter().copied().map(u64::from).sum();
         let activity = match share.standing.as_str() {
             "active"
-                if replays
-                    .iter()
-                    .any(|of| of.verifier == share.machine && of.state == "waiting") =>
+                if replays().any(|of| of.verifier == share.machine && of.state == "waiting") =>
             {
                 "replays"
             }

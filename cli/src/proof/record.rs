@@ -41,7 +41,7 @@ fn replays(ProofClaims { job, transcript, .. }: &ProofClaims) -> Vec<String> {
         transcript.replays.len() - transcript.unchecked_segments().len(),
         count(spec.segments(), "segment")
     )];
-    lines.extend(job.proof.iter().flat_map(|proof| &proof.replayed).map(|replay| {
+    let line = |replay: &v1::Replay| {
         let verifier = match replay.state.as_str() {
             "unchecked" => "no verifier".to_owned(),
             _ => short_id(&replay.verifier),
@@ -55,7 +55,10 @@ fn replays(ProofClaims { job, transcript, .. }: &ProofClaims) -> Vec<String> {
             short_id(&replay.prover),
             replay.state.escape_debug()
         )
-    }));
+    };
+    lines.extend(job.proof.iter().flat_map(|proof| &proof.replayed).map(line));
+    let suspects = job.proof.iter().flat_map(|proof| &proof.suspects);
+    lines.extend(suspects.map(|replay| format!("{} (after a conviction)", line(replay))));
     lines
 }
 

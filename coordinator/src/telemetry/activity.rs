@@ -183,6 +183,10 @@ impl ActivityMetrics {
                     span.end();
                 }
             }
+            // The rollback has deleted the unequal replay that caused it.
+            (TRAINING, "rolled_back") if !state.rollback_rounds(job).is_empty() => {
+                self.replays.with_label_values(&[ReplayState::Unequal.as_str()]).inc();
+            }
             (_, "completed" | "settled" | "cancelled" | "expired" | "failed" | "rejected") => {
                 self.closed.with_label_values(&[what]).inc();
                 if times.begun_ms > 0 {

@@ -13,6 +13,7 @@ mod uploads;
 use crate::{
     ids::{AccountId, AgreementId, DisputeId, Hash, JobId, MachineId, UnitId},
     rows::{arrays::PartialReportRow, jobs::JobRow},
+    state::State,
 };
 use matrixai_proto::catalog::GrantedListing;
 use matrixai_protocol::{
@@ -382,4 +383,13 @@ pub enum BlockTask {
 
 fn context(job: &JobRow) -> Option<TrainingContext> {
     Some(TrainingContext { job: job.id, spec: job.spec.clone(), beacon: job.beacon? })
+}
+
+/// Returns the end of the keys that a training would otherwise use again after a rollback. A worker does
+/// not repeat an assignment whose key it knows, and the id of its report follows from that key.
+fn rollback_suffix(state: &State, job: JobId) -> String {
+    match state.rollback_rounds(job).len() {
+        0 => String::new(),
+        rollbacks => format!("/{rollbacks}"),
+    }
 }

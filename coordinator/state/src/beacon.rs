@@ -21,3 +21,11 @@ const JOBS_PER_BEAT_MAX: usize = 64;
 pub(crate) fn wait_for(state: &mut State, job: JobId, number: u64) {
     state.beats.awaiting.insert((number, job), ());
 }
+
+/// Removes a job from all the beacon rounds for which it waits.
+pub(crate) fn cancel_waits(state: &mut State, job: JobId) {
+    let own = state.beats.awaiting.iter().map(|(key, ())| *key).filter(|(_, of)| *of == job);
+    for key in own.collect::<Vec<_>>() {
+        state.beats.awaiting.remove(&key);
+    }
+}

@@ -67,6 +67,19 @@ pub(crate) fn job_pay(row: &JobRow, machine: MachineId) -> Money {
         .fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
 
+/// Returns the part of a training job's hold that neither its machines nor the fee have earned so far. The
+/// pay of the machine `forfeiting` counts as unspent.
+pub(crate) fn unspent_hold(state: &State, job: JobId, forfeiting: Option<MachineId>) -> Money {
+    let Some((row, hold)) = state.jobs.get(&job).zip(state.hold(job)) else { return Money::ZERO };
+    let sum = |sum: Money, amount: Money| sum.checked_add(amount).unwrap_or(Money::MAX);
+    let members = row.members.iter().map(|member| member.machine);
+    let machines: BTreeSet<_> =
+        members.chain(row.external_verifiers.iter().map(|of| of.machine)).collect();
+    let paid = machines.into_iter().filter(|machine| Some(*machine) != forfeiting);
+    let owed = paid.map(|machine| job_pay(row, machine)).fold(Money::ZERO, sum);
+    hold.remaining().saturating_sub(sum(owed, owed.fee_held(row.fee_bp).unwrap_or(Money::MAX)))
+}
+
 /// Adds the machines that were just rented for a job to the index of pending earnings, and fixes
 /// the fees of their pools.
 pub(crate) fn job_matched(state: &mut State, job: JobId) {

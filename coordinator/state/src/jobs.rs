@@ -6,7 +6,8 @@
 //! ```
 //! From any state a job can become cancelled, expired, failed or rejected, in which case no machine
 //! is paid and everything is refunded. The exception is a job that is cut short by its owner or by
-//! the end of its rental, which is settled for its complete rounds (`jobs/early.rs`).
+//! the end of its rental, which is settled for its complete rounds (`jobs/early.rs`). A job returns from
+//! verifying to training if a convicted member has spoiled its model (`jobs/rollback.rs`).
 //!
 //! Training alternates between two phases, as in DiLoCo. All members *reduce* a round's deltas to
 //! the next model and report its hash, and then *compute* the next round's virtual workers, each
@@ -25,6 +26,7 @@ pub(crate) mod language;
 pub(crate) mod member_status;
 pub(crate) mod members;
 pub(crate) mod reduce;
+pub(crate) mod rollback;
 pub(crate) mod rounds;
 pub(crate) mod submit;
 pub(crate) mod tables;

@@ -4,12 +4,16 @@
 //!
 //! A replay that differs from the claim leads to a dispute or to a vote (`disputes/vote.rs`). If a
 //! claim falls, the proof is rejected. The other machines of a refereed job are still paid, once
-//! their own segments have been replayed.
+//! their own segments have been replayed. After a conviction, further segments are replayed
+//! (`verdicts/suspects.rs`), and a rollback may replace the rejection (`jobs/rollback.rs`).
 
+pub(crate) mod commitment;
 pub(crate) mod draw;
+pub(crate) mod payments;
 pub(crate) mod refereed;
 pub(crate) mod replay_leases;
 pub(crate) mod settle;
+pub(crate) mod suspects;
 pub(crate) mod tables;
 mod unchecked;
 
@@ -26,7 +30,6 @@ use crate::{
     ids::{Hash, JobId, MachineId},
     jobs::failures,
     leases,
-    money::Money,
     outcome::{Outcome, Refusal},
     rows::{
         disputes::Subject,
@@ -45,7 +48,7 @@ use matrixai_protocol::{
 /// The time within which a prover must open a segment's trace after the verifier has reported, in
 /// ms.
 pub const OPEN_MS_MAX: u64 = 20_000;
-pub use draw::VERIFY_MS_MAX;
+pub use replay_leases::VERIFY_MS_MAX;
 
 /// Samples the segments to replay and elects their verifiers, using the beacon value that follows
 /// the commit.
@@ -55,67 +58,39 @@ pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     row.state = JobState::Verifying;
     row.challenge_beacon = Some(r);
     let (segments, spot_checks) = (row.spec.segments(), row.spec.spot_checks);
-    draw::extend_deadline(state, ctx.now_ms, job);
-    let Some(rho) = draw::rho(state, job) else { return };
+    replay_leases::extend_deadline(state, ctx.now_ms, job);
+    let Some(rho) = commitment::rho(state, job) else { return };
     let sampled = challenged(&rho, segments, spot_checks);
     ctx.event(
         "job.challenged",
         job,
         format!("{} of {segments} segments of job {job} will be replayed.", sampled.len()),
     );
-    replay_all(state, ctx, job, &sampled);
+    replay_sample(state, ctx, job, &sampled);
 }
 
 /// Challenges additional segments, once, because one of the proof's six conditions failed. The
 /// failure alone proves nothing.
 fn challenge_further(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some((row, rho)) = state.jobs.get(&job).zip(draw::rho(state, job)) else { return };
+    let Some((row, rho)) = state.jobs.get(&job).zip(commitment::rho(state, job)) else { return };
     let sampled = challenged(&rho, row.spec.segments(), row.spec.spot_checks);
     let more = further(&rho, row.spec.segments(), &sampled);
-    if !more.is_empty() && state.replays_of(job).count() == sampled.len() {
+    if !more.is_empty() && state.sample_of(job).count() == sampled.len() {
         let text = format!(
             "A proof condition of job {job} failed: {} more segments will be replayed.",
             more.len()
         );
         ctx.event("job.challenged", job, text);
-        replay_all(state, ctx, job, &more);
+        replay_sample(state, ctx, job, &more);
     }
 }
 
-fn replay_all(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) {
-    let Some(row) = state.jobs.get(&job) else { return };
-    let workers = u64::from(row.spec.virtual_workers);
-    if row.spec.language().is_some() {
-        // The members hold the checkpoints, and must upload them for the verifiers.
-        row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
-    }
+/// Replays segments as part of the proof, even if they were replayed before a rollback.
+fn replay_sample(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) {
     for segment in segments {
-        let round = segment
-            .checked_div(workers)
-            .and_then(|round| u32::try_from(round).ok())
-            .unwrap_or(u32::MAX);
-        let worker = segment
-            .checked_rem(workers)
-            .and_then(|worker| u32::try_from(worker).ok())
-            .unwrap_or(u32::MAX);
-        let prover = state.jobs.tasks().get(&(job, round, worker)).map(|task| task.machine);
-        let row = ReplayRow {
-            segment: *segment,
-            round,
-            virtual_worker: worker,
-            prover: prover.expect("a committed chain has every task"),
-            verifier: None,
-            price_per_hour: Money::ZERO,
-            attempt: 0,
-            state: ReplayState::Waiting,
-            granted_ms: 0,
-            due_ms: 0,
-            report: None,
-            opened: None,
-            dissenter: None,
-        };
-        state.verdicts.replays.insert((job, *segment), row);
+        state.verdicts.suspects.remove(&(job, *segment));
     }
+    replay_leases::create(state, ctx, job, segments);
     assign(state, ctx, job);
 }
 
@@ -184,6 +159,10 @@ pub(crate) fn segment_replayed(
         machine,
         replay_leases::replay_lease(cmd.job, cmd.segment, cmd.attempt),
     );
+    if state.is_suspect_segment(cmd.job, cmd.segment) {
+        // One verifier may have to replay a whole batch.
+        replay_leases::extend_deadline(state, ctx.now_ms, cmd.job);
+    }
     if widens {
         challenge_further(state, ctx, cmd.job);
     }
@@ -305,7 +284,8 @@ fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let (objection, earlier) =
         (objection(state, job, replay, report), state.verdicts.dissents.get(&key).copied());
     let (prover, dissenter, opened) = (replay.prover, replay.dissenter, replay.opened);
-    if objection.is_none() && opened.is_none() {
+    // A convicted machine has no pay left that its opening would earn.
+    if objection.is_none() && opened.is_none() && !state.is_suspect_segment(job, segment) {
         let due_ms = ctx.now_ms.saturating_add(OPEN_MS_MAX);
         update(state, key, |replay| {
             (replay.state, replay.due_ms) = (ReplayState::Replayed, due_ms)
@@ -406,7 +386,11 @@ fn objection(
         model.map(|of| of.model.fingerprint(state.reading(job, *round))).as_ref() != remade.next()
     };
     let (round, accused) = state.reduced_alone(replay.round, job).find(differs)?;
-    Some(Dissent { fingerprint, accused, model: Some(round) })
+    // A replay that a conviction has caused must not expose another member to a vote.
+    let is_spared = state.is_suspect_segment(job, replay.segment)
+        && state.jobs.get(&job).is_some_and(|row| !row.is_guilty(accused))
+        && !vote::is_immune(state, job, Subject::Replay(replay.segment), accused);
+    (!is_spared).then_some(Dissent { fingerprint, accused, model: Some(round) })
 }
 
 /// Handles a verifier that could not recompute a model because one of its deltas is false. Without

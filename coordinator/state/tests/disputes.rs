@@ -5,6 +5,7 @@
 mod answers;
 mod challenges;
 mod programs;
+mod rollback;
 mod rounds;
 mod silence;
 

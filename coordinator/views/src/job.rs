@@ -83,9 +83,12 @@ fn common_fields(job: &v1::Job) -> Value {
         .map(|array| &array.unsaved_volumes)
         .filter(|names| !names.is_empty())
         .map(|names| json!({ "unsaved_volumes": names }));
+    let rollbacks = (!job.rollback_rounds.is_empty())
+        .then(|| json!({ "rollback_rounds": job.rollback_rounds }));
     merge([
         fields,
         deleted,
+        rollbacks.unwrap_or_default(),
         trust.unwrap_or_default(),
         unsaved.unwrap_or_default(),
         disputes.unwrap_or_default(),
@@ -239,6 +242,14 @@ pub fn early_end_text(job: &v1::Job) -> Option<String> {
     };
     let [done, wanted] = counts.map(thousands);
     Some(format!("The training ended early, after {done} of {wanted} {unit}."))
+}
+
+/// Returns a sentence that explains why a training in rounds has repeated some of them, if it has.
+pub fn rollback_text(job: &v1::Job) -> Option<String> {
+    let first = job.rollback_rounds.iter().min()?.saturating_add(1);
+    Some(format!(
+        "The training was rolled back to the start of round {first}, because a convicted machine had spoiled the model."
+    ))
 }
 
 /// Returns the fields that only a training that has ended early has.

@@ -34,8 +34,8 @@ pub use disputes::{
 };
 pub use inference::ModelJob;
 pub use job::{
-    accuracy, array, diverged_at_step, early_end_text, fraction, job, loss, round, rounds_wanted,
-    seconds, undisclosed_disputes_text, unsaved_volumes_text,
+    accuracy, array, diverged_at_step, early_end_text, fraction, job, loss, rollback_text, round,
+    rounds_wanted, seconds, undisclosed_disputes_text, unsaved_volumes_text,
 };
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};

@@ -92,7 +92,7 @@ private_fields! {
     AccuracyClaim: first, last;
     AnswerClaim: bundle, commitment;
 
-    Proof: replayed;
+    Proof: replayed, suspects;
     Replay: trace_root;
 }
 

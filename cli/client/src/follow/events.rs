@@ -20,6 +20,11 @@ pub enum TrainingEvent {
         /// The number of steps before that checkpoint.
         step: u32,
     },
+    /// A training in rounds has returned to the model before a convicted machine's first false segment.
+    RoundsDiscarded {
+        /// The number of rounds that it has kept.
+        kept: u32,
+    },
 }
 
 impl TrainingEvent {
@@ -49,6 +54,8 @@ impl TrainingEvent {
             let step = matrixai_views::steps_before(spec, now.verified_rounds);
             events.push(Self::RolledBack { step });
         }
+        let rollbacks = after.rollback_rounds.iter().skip(before.rollback_rounds.len());
+        events.extend(rollbacks.map(|&kept| Self::RoundsDiscarded { kept }));
         events
     }
 }
@@ -65,6 +72,13 @@ impl fmt::Display for TrainingEvent {
             ),
             Self::RolledBack { step } => {
                 write!(f, "Training has rolled back to the verified checkpoint at step {step}.")
+            }
+            Self::RoundsDiscarded { kept } => {
+                write!(
+                    f,
+                    "Training has rolled back to the start of round {}.",
+                    kept.saturating_add(1)
+                )
             }
         }
     }
@@ -101,6 +115,14 @@ mod tests {
             ]
         );
         assert_eq!(TrainingEvent::between(&after, &after), []);
+    }
+
+    #[test]
+    fn each_rollback_of_rounds_is_reported_once() {
+        let with = |rollback_rounds| v1::Job { rollback_rounds, ..Default::default() };
+        let events = TrainingEvent::between(&with(vec![3]), &with(vec![3, 1]));
+        assert_eq!(events, [RoundsDiscarded { kept: 1 }]);
+        assert_eq!(events[0].to_string(), "Training has rolled back to the start of round 2.");
     }
 
     #[test]

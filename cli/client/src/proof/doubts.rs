@@ -23,7 +23,8 @@ pub fn self_checked_segments(job: &v1::Job) -> Option<String> {
 pub fn unchecked_work_of_caught_machines(job: &v1::Job) -> Option<String> {
     let has_unchecked_work = |share: &&v1::Share| {
         // A check of a step-synchronous job covers only some steps of its segment.
-        let replayed = checks(job).filter(|of| {
+        let suspects = job.proof.iter().flat_map(|proof| &proof.suspects);
+        let replayed = checks(job).chain(suspects).filter(|of| {
             job.steps.is_none() && of.prover == share.machine && of.state != "unchecked"
         });
         share.standing == "guilty" && share.tasks > replayed.count() as u64

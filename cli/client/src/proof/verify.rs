@@ -111,9 +111,11 @@ impl Verification {
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
-        // Clients of earlier releases do not know the ordered length. They still give the reason.
+        // Clients of earlier releases know neither the ordered length nor the rollbacks.
         let rounds_ordered = claimed.get("ended_early").map_or(0, |_| job.rounds_ordered);
-        let described = matrixai_proto::v1::Job { rounds_ordered, ..job.clone() };
+        let rollback_rounds =
+            claimed.get("rollback_rounds").map_or_else(Vec::new, |_| job.rollback_rounds.clone());
+        let described = matrixai_proto::v1::Job { rounds_ordered, rollback_rounds, ..job.clone() };
         let fields = receipt::check(
             &claimed,
             receipt::of(&described, &conditions, evaluation),

@@ -150,7 +150,13 @@ fn status_text(job: &v1::Job) -> String {
             "The job is complete and paid, but no verifier replayed some of its sampled segments. \
              `matrixai proof verify` repeats them."
         }
-        "settled" => "The job is complete, verified and paid.",
+        "settled" => {
+            let rollback = matrixai_views::rollback_text(job).map(|text| format!(" {text}"));
+            return format!(
+                "The job is complete, verified and paid.{}",
+                rollback.unwrap_or_default()
+            );
+        }
         "completed" => "The job is complete.",
         _ => "",
     }

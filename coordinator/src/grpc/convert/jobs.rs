@@ -116,6 +116,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     let cut = state.job_cut(row.id);
     v1::Job {
         rounds_ordered: cut.map_or(0, |cut| cut.rounds_ordered),
+        rollback_rounds: state.rollback_rounds(row.id).to_vec(),
         steps: state.step_summary(row.id).map(step_state),
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
@@ -284,12 +285,15 @@ fn proof(state: &State, row: &JobRow, whole: bool) -> v1::Proof {
         Some(true) => "accepted",
         Some(false) => "rejected",
     };
-    let replays = state.replays_of(row.id).map(replay);
+    let replays = state.sample_of(row.id).map(replay);
+    let suspects =
+        state.replays_of(row.id).filter(|of| state.is_suspect_segment(row.id, of.segment));
     let checks = state.share_checks(row.id).map(|(round, check)| share_check(row, round, check));
     v1::Proof {
         root: row.root.map(Vec::from).unwrap_or_default(),
         verdict: verdict.to_owned(),
         replayed: if whole { replays.chain(checks).collect() } else { Vec::new() },
+        suspects: if whole { suspects.map(replay).collect() } else { Vec::new() },
         beacon: row.challenge_beacon.map(Vec::from).unwrap_or_default(),
     }
 }

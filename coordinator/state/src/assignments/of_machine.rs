@@ -44,7 +44,7 @@ impl State {
         let rows = queue.rows.into_iter().filter_map(|unit| self.row_challenge_assignment(unit));
         let job = row.job.and_then(|job| self.jobs.get(&job));
         let reduction = job.and_then(|job| self.reduction_assignment(machine, job));
-        let openings = job.into_iter().flat_map(|job| self.opening_assignments(machine, job));
+        let openings = self.openings(machine);
         let uploads = job.into_iter().flat_map(|job| uploads::assignments(self, machine, job));
         let begin = row.agreement.and_then(|agreement| self.start_assignment(machine, agreement));
         let ahead = self
@@ -223,15 +223,18 @@ impl State {
         Some(Assignment { encryption: None, key, deadline_ms: job.due_ms, task })
     }
 
-    fn opening_assignments(&self, machine: MachineId, job: &JobRow) -> Vec<Assignment> {
-        if job.state != JobState::Verifying {
+    /// Returns the assignments in which a machine must open the sealed traces of its sampled segments.
+    pub fn openings(&self, machine: MachineId) -> Vec<Assignment> {
+        let job = self.machines.get(&machine).and_then(|row| self.jobs.get(&row.job?));
+        let Some(job) = job.filter(|job| job.state == JobState::Verifying) else {
             return Vec::new();
-        }
+        };
         let sealed =
             |replay: &&ReplayRow| replay.prover == machine && replay.state == ReplayState::Replayed;
+        let suffix = assignments::rollback_suffix(self, job.id);
         let open = |replay: &ReplayRow| Assignment {
             encryption: None,
-            key: format!("open/{}/{}", job.id, replay.segment),
+            key: format!("open/{}/{}{suffix}", job.id, replay.segment),
             deadline_ms: replay.due_ms,
             task: Task::Open {
                 job: job.id,

@@ -2,7 +2,7 @@
 //! checkpoints and deltas locally, because each of them computes every checkpoint anyway. An
 //! artifact goes to the coordinators only when another machine may need it.
 
-use super::{Assignment, Task};
+use super::{Assignment, Task, rollback_suffix};
 use crate::{
     ids::{Hash, MachineId},
     rows::{
@@ -43,7 +43,7 @@ fn newest(state: &State, machine: MachineId, job: &JobRow) -> Option<Assignment>
     };
     Some(Assignment {
         encryption: None,
-        key: format!("show/{}/round/{}", job.id, job.round),
+        key: format!("show/{}/round/{}{}", job.id, job.round, rollback_suffix(state, job.id)),
         deadline_ms: 0,
         task,
     })
@@ -73,7 +73,12 @@ fn for_verifier(
     let task = Task::Show { job: job.id, kept, passing, standby: replay.prover != machine };
     Some(Assignment {
         encryption: None,
-        key: format!("show/{}/segment/{}", job.id, replay.segment),
+        key: format!(
+            "show/{}/segment/{}{}",
+            job.id,
+            replay.segment,
+            rollback_suffix(state, job.id)
+        ),
         deadline_ms: 0,
         task,
     })

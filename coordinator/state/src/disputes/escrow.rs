@@ -68,7 +68,7 @@ fn deadline_left_ms(state: &State, escrow: &EscrowRow) -> u64 {
 }
 
 /// Returns the escrows of a job's disputes.
-pub(super) fn of_job(state: &State, job: JobId) -> impl Iterator<Item = (&DisputeRow, &EscrowRow)> {
+pub(crate) fn of_job(state: &State, job: JobId) -> impl Iterator<Item = (&DisputeRow, &EscrowRow)> {
     state.disputes.in_job(job).filter_map(|row| Some((row, state.escrow(row.id)?)))
 }
 

@@ -19,7 +19,6 @@ use crate::{
     },
     state::State,
 };
-use std::collections::BTreeSet;
 
 /// The number of times that a party repeats the work in a game.
 pub(super) const REPETITIONS: u64 = 2;
@@ -72,19 +71,11 @@ pub(crate) fn rentals(
 pub(super) fn forfeit(state: &State, row: &DisputeRow, side: Side) -> Money {
     let sum = |sum: Money, amount: Money| sum.checked_add(amount).unwrap_or(Money::MAX);
     let Some(machine) = row.machine(side) else { return Money::ZERO };
-    let Some((job, hold)) = state.jobs.get(&row.job).zip(state.hold(row.job)) else {
-        let rentals = rentals(state, row.job, machine);
-        return rentals.map(|rental| rental.locked_at(state.now_ms())).fold(Money::ZERO, sum);
-    };
-    let members = job.members.iter().map(|member| member.machine);
-    let paid: BTreeSet<_> =
-        members.chain(job.external_verifiers.iter().map(|of| of.machine)).collect();
-    let owed = paid
-        .into_iter()
-        .filter(|other| *other != machine)
-        .map(|other| earning::job_pay(job, other))
-        .fold(Money::ZERO, sum);
-    hold.remaining().saturating_sub(sum(owed, owed.fee_held(job.fee_bp).unwrap_or(Money::MAX)))
+    if state.jobs.contains(&row.job) {
+        return earning::unspent_hold(state, row.job, Some(machine));
+    }
+    let rentals = rentals(state, row.job, machine);
+    rentals.map(|rental| rental.locked_at(state.now_ms())).fold(Money::ZERO, sum)
 }
 
 /// Returns whether the challenger could pay the cost.

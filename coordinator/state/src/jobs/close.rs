@@ -13,13 +13,16 @@ use crate::{
     limits,
     market::{book, release},
     reliability,
-    rows::jobs::JobState,
+    rows::jobs::{JobState, RollbackRow},
     state::State,
+    verdicts::payments,
 };
 use std::collections::BTreeSet;
 
 /// Closes a job: refunds the rest of its hold, releases its machines and ends its leases. Payments
 /// must be made before this. `text` is the explanation for users, and is stored in the job's row.
+///
+/// A job that would end unpaid after a rollback is rejected instead, as it would have been without one.
 pub(crate) fn close(
     state: &mut State,
     ctx: &mut Context,
@@ -28,6 +31,12 @@ pub(crate) fn close(
     reason: CloseReason,
     text: &str,
 ) {
+    if !matches!(to, JobState::Settled | JobState::Rejected)
+        && let Some(cause) = pay_checked_work(state, ctx, job)
+    {
+        let text = format!("{cause} {text}");
+        return close(state, ctx, job, JobState::Rejected, CloseReason::ProofRejected, &text);
+    }
     let Some(row) = state.jobs.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
     row.state = to;
     row.closed = Some(reason);
@@ -53,6 +62,19 @@ pub(crate) fn close(
         leases::end_all(state, ctx, machine, job);
     }
     announce(ctx, job, to, text);
+}
+
+/// Pays the work that preceded a job's latest rollback, because the job is ending without a proof. Returns
+/// the reason for that rollback, or `None` if the job has had none.
+fn pay_checked_work(state: &mut State, ctx: &mut Context, job: JobId) -> Option<String> {
+    let RollbackRow { reason, checked_ms, .. } = state.jobs.rollbacks.get(&job)?.clone();
+    let row = state.jobs.rows.get_mut(&job).filter(|row| !row.state.closed())?;
+    for (member, checked_ms) in row.members.iter_mut().zip(checked_ms) {
+        member.unpaid_ms = member.trained_ms.saturating_sub(checked_ms);
+    }
+    row.accepted = Some(false);
+    payments::pay(state, ctx, job);
+    Some(reason)
 }
 
 fn announce(ctx: &mut Context, job: JobId, to: JobState, text: &str) {

@@ -17,7 +17,7 @@ use crate::{
         time::Timer,
     },
     state::State,
-    verdicts::draw,
+    verdicts::commitment,
 };
 
 /// The time for which a job that is ending waits for a member to return and finish its last
@@ -62,7 +62,7 @@ pub(super) fn end(
         Stage::Reducing => {}
         Stage::Computing => {
             drop_round(state, ctx, job, complete);
-            draw::commit(state, ctx, job);
+            commitment::commit(state, ctx, job);
         }
     }
 }

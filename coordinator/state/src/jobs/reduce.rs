@@ -25,7 +25,7 @@ use crate::{
         time::Timer,
     },
     state::State,
-    verdicts::draw,
+    verdicts::commitment,
 };
 use matrixai_protocol::{
     reading::CheckpointReading,
@@ -385,7 +385,7 @@ fn close_round(
         );
         state.jobs.cut(job, round, &reason);
     }
-    draw::commit(state, ctx, job);
+    commitment::commit(state, ctx, job);
 }
 
 /// Computes the chain leaf of the open reduction's model (protocol.md §2.4). The leaf binds the

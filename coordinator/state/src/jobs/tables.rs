@@ -4,7 +4,7 @@
 use crate::{
     ids::{JobId, MachineId},
     part::subsystem,
-    rows::jobs::{CutRow, JobRow, RoundRow, RoundShare, TaskRow},
+    rows::jobs::{CutRow, JobRow, RollbackRow, RoundRow, RoundShare, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
@@ -26,6 +26,8 @@ subsystem! {
         pub(super) reducers: Table<(JobId, u32), MachineId, 64> = "reducers",
         /// The jobs that have ended before their last round.
         pub(super) cuts: Table<JobId, CutRow, 16> = "job_cuts",
+        /// The trainings in rounds that have been rolled back.
+        pub(super) rollbacks: Table<JobId, RollbackRow, 16> = "job_rollbacks",
     }
 }
 

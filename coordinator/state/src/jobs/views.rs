@@ -54,6 +54,11 @@ impl State {
     pub fn replays_of(&self, job: JobId) -> impl DoubleEndedIterator<Item = &ReplayRow> {
         self.verdicts.replays().range((job, 0)..=(job, u64::MAX)).map(|(_, row)| row)
     }
+
+    /// Returns those replays of a training job that the beacon has sampled for its proof, in order.
+    pub fn sample_of(&self, job: JobId) -> impl Iterator<Item = &ReplayRow> {
+        self.replays_of(job).filter(move |replay| !self.is_suspect_segment(job, replay.segment))
+    }
 }
 
 /// Checks the invariants of training jobs and of machines' compute slots, which each hold one lease

@@ -18,6 +18,17 @@ pub struct CutRow {
     pub reason: String,
 }
 
+/// The rollbacks of a training in rounds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RollbackRow {
+    /// The round to whose start each rollback has returned.
+    pub(crate) rounds: Vec<u32>,
+    /// A sentence that gives the cause of the latest one.
+    pub(crate) reason: String,
+    /// Each member's training time at the latest one, in ms and in the job's order of members.
+    pub(crate) checked_ms: Vec<u64>,
+}
+
 /// The state of a training job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {
@@ -201,7 +212,8 @@ pub struct Member {
     pub cpu_us: u64,
     /// The time for which the machine has held leases on this job's training tasks, in ms.
     pub trained_ms: u64,
-    /// The part of the training time that is not paid because a sealed trace was not opened, in ms.
+    /// The part of the training time that is not paid, in ms, because a sealed trace was not opened or
+    /// because the job has ended without a proof after a rollback.
     pub unpaid_ms: u64,
     /// The time for which the machine has held leases to verify other machines' training steps by
     /// replaying them, in ms.

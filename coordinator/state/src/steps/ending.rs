@@ -10,7 +10,7 @@ use crate::{
     jobs::close,
     rows::jobs::{Accuracy, JobState},
     state::State,
-    verdicts::settle,
+    verdicts::payments,
 };
 use matrixai_protocol::training::merkle_root;
 
@@ -149,7 +149,7 @@ pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: Job
     row.accepted = Some(true);
     // A language model has no accuracy, which a settled job shows as a count of no rows.
     row.accuracy = Some(Accuracy { first_correct: 0, last_correct: 0, total: 0 });
-    settle::pay(state, ctx, job);
+    payments::pay(state, ctx, job);
     billing::credit(state, ctx, job);
     close_job(state, ctx, job, (JobState::Settled, CloseReason::Completed), "");
 }

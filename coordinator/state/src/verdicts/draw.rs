@@ -4,6 +4,7 @@
 //! are the fallback. Machines that play in disputes precede all that do not. A pool counts as one owner.
 
 use super::{
+    commitment::rho,
     replay_leases::{self, Candidate},
     settle, unchecked,
 };
@@ -14,28 +15,20 @@ use crate::{
     command::arrays::Abilities,
     context::Context,
     disputes::vote,
-    ids::{AccountId, Hash, JobId, MachineId},
-    jobs::{language, members},
+    ids::{AccountId, JobId, MachineId},
+    jobs::members,
     market::attributes::OfferRows,
     rows::{
         disputes::{Subject, Verdict},
         jobs::{JobRow, JobState, MemberStatus},
         market::PriceClass,
         replays::{ReplayRow, ReplayState},
-        time::Timer,
     },
     state::State,
 };
-use matrixai_protocol::{
-    language::LanguageSpec,
-    philox::Draw,
-    training::{challenge as rho_of, merkle_root, verifier_draw},
-};
+use matrixai_protocol::{language::LanguageSpec, philox::Draw, training::verifier_draw};
 use std::collections::BTreeMap;
 
-/// The time within which a job must be verified after its challenges were sampled or its latest
-/// dispute has ended, in ms.
-pub const VERIFY_MS_MAX: u64 = 600_000;
 /// The number of eliminated challengers after which a segment gets no further verifier. A prover
 /// gains nothing from this limit, because its accomplices could simply confirm the segment.
 const CHALLENGERS_MAX: usize = 3;
@@ -46,15 +39,6 @@ const OFFERS_SCANNED_MAX: usize = 4_096;
 /// The number of random samples before the first eligible candidate is taken instead. This is
 /// enough for any pool in which a tenth is eligible.
 const SAMPLES_MAX: usize = 64;
-
-/// Restarts the time within which a job must be verified.
-pub(super) fn extend_deadline(state: &mut State, now_ms: u64, job: JobId) {
-    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
-    let extra_ms =
-        language::verification_ms(row, (row.spec.spot_checks as usize).saturating_add(2));
-    row.due_ms = now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
-    state.timers.set(row.due_ms, Timer::Job(job));
-}
 
 /// Elects verifiers for the segments that lack one, and settles a job whose segments are all decided.
 /// Segments without an available verifier wait for the next beacon round.
@@ -246,32 +230,4 @@ fn pick(
     let sampled = (0..SAMPLES_MAX)
         .find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));
     sampled.or_else(|| from.iter().find(fits)).copied()
-}
-
-/// Commits the checkpoint chain once the final model exists. The challenge then waits for the
-/// beacon value that follows the commit.
-pub(crate) fn commit(state: &mut State, ctx: &mut Context, job: JobId) {
-    let leaves: Vec<Hash> = state.rounds_of(job).map(|round_row| round_row.leaf).collect();
-    let root = merkle_root(&leaves);
-    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
-    row.state = JobState::Challenging;
-    row.root = Some(root);
-    for member in &mut row.members {
-        member.vote = None;
-        ctx.notify_machine(member.machine);
-    }
-    ctx.event(
-        "job.committed",
-        job,
-        format!("Job {job} is trained; its chain of {} models is committed.", leaves.len()),
-    );
-    let due = state.beats.newest().after_now();
-    beacon::wait_for(state, job, due);
-}
-
-/// Returns the randomness from which challenges and verifiers are sampled, or `None` before the
-/// beacon value that follows the commit.
-pub(super) fn rho(state: &State, job: JobId) -> Option<Hash> {
-    let row = state.jobs.get(&job)?;
-    Some(rho_of(&state.cluster_id, &job.0, &row.root?, &row.challenge_beacon?))
 }

@@ -1,6 +1,6 @@
 //! Continues the verification of a training job after a verdict, or at its deadline.
 
-use super::{draw, settle, unchecked};
+use super::{draw, replay_leases, settle, unchecked};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -30,7 +30,7 @@ pub(crate) fn on_verdict(
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying) {
         return;
     }
-    draw::extend_deadline(state, ctx.now_ms, job);
+    replay_leases::extend_deadline(state, ctx.now_ms, job);
     if let Subject::Replay(segment) = dispute.subject {
         let key = (job, segment);
         if unchecked::storage_failures(state, key) >= STORAGE_FAILURES_MAX {
@@ -68,7 +68,7 @@ pub(crate) fn on_deadline(state: &mut State, ctx: &mut Context, job: JobId) {
     if !state.is_refereed(job) && !state.disputes.delay(job) {
         return fail(state, ctx, job);
     }
-    draw::extend_deadline(state, ctx.now_ms, job);
+    replay_leases::extend_deadline(state, ctx.now_ms, job);
     let waiting = state
         .replays_of(job)
         .filter(|replay| replay.state == ReplayState::Waiting && state.is_refereed(job));

@@ -1,4 +1,4 @@
-//! The leases under which verifiers replay segments of training jobs.
+//! The replays of a training job's segments, their deadline, and the leases under which verifiers run them.
 
 use crate::{
     beacon,
@@ -9,10 +9,18 @@ use crate::{
     money::Money,
     power::speeds,
     rows::{
-        agreements::Earning, jobs::JobState, machines::Lease, replays::ReplayState, time::Timer,
+        agreements::Earning,
+        jobs::JobState,
+        machines::Lease,
+        replays::{ReplayRow, ReplayState},
+        time::Timer,
     },
     state::State,
 };
+
+/// The time within which a job must be verified after its challenges were sampled or its latest
+/// dispute has ended, in ms.
+pub const VERIFY_MS_MAX: u64 = 600_000;
 
 /// A machine that is eligible to verify a training segment by replaying it.
 #[derive(Debug, Clone, Copy)]
@@ -20,6 +28,53 @@ pub(super) struct Candidate {
     pub(super) machine: MachineId,
     pub(super) party: AccountId,
     pub(super) price_per_hour: Money,
+}
+
+/// Restarts the time within which a job must be verified.
+pub(super) fn extend_deadline(state: &mut State, now_ms: u64, job: JobId) {
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
+    let extra_ms =
+        language::verification_ms(row, (row.spec.spot_checks as usize).saturating_add(2));
+    row.due_ms = now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
+    state.timers.set(row.due_ms, Timer::Job(job));
+}
+
+/// Creates the replays of these segments, which then wait for the election of their verifiers.
+pub(super) fn create(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) {
+    let Some(row) = state.jobs.get(&job) else { return };
+    let workers = u64::from(row.spec.virtual_workers);
+    if row.spec.language().is_some() {
+        // The members hold the checkpoints, and must upload them for the verifiers.
+        row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
+    }
+    for segment in segments {
+        let round = segment
+            .checked_div(workers)
+            .and_then(|round| u32::try_from(round).ok())
+            .unwrap_or(u32::MAX);
+        let worker = segment
+            .checked_rem(workers)
+            .and_then(|worker| u32::try_from(worker).ok())
+            .unwrap_or(u32::MAX);
+        let prover = state.jobs.tasks().get(&(job, round, worker)).map(|task| task.machine);
+        let row = ReplayRow {
+            segment: *segment,
+            round,
+            virtual_worker: worker,
+            prover: prover.expect("a committed chain has every task"),
+            verifier: None,
+            price_per_hour: Money::ZERO,
+            attempt: 0,
+            state: ReplayState::Waiting,
+            granted_ms: 0,
+            due_ms: 0,
+            report: None,
+            opened: None,
+            dissenter: None,
+        };
+        state.verdicts.replays.insert((job, *segment), row);
+        state.verdicts.dissents.remove(&(job, *segment));
+    }
 }
 
 pub(super) const fn replay_lease(job: JobId, segment: u64, attempt: u32) -> Lease {

@@ -1,31 +1,23 @@
 //! Settlement of training jobs. Once every challenged segment matches, lease times are converted
 //! into payments and computing power.
 
-use super::replay_leases;
+use super::{payments::pay, replay_leases, suspects};
 use crate::{
-    accounts::keys,
     blocks::weights,
     closing::CloseReason,
     context::Context,
     disputes::{claims, opening, vote},
     earning,
-    effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
-    jobs::{close, member_status},
-    ledger::{
-        job_holds,
-        pool_fees::{self, Payout},
-    },
+    jobs::{close, member_status, rollback},
     market::index_sync,
     money::Money,
-    power, rewards,
+    power,
     rows::{
-        agreements::Earning,
         disputes::Subject,
         jobs::{Accuracy, ExternalVerifier, JobRow, JobState, MemberStatus},
         replays::{ReplayRow, ReplayState},
     },
-    stakes,
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,16 +59,23 @@ pub(super) fn bill(
     earning::job_verified(state, job, owner, machine);
 }
 
-/// Settles a job whose challenged segments are all decided.
+/// Settles, rejects or rolls back a job whose challenged segments are all decided.
 pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     let is_open = |of: ReplayState| {
         matches!(of, ReplayState::Waiting | ReplayState::Replayed | ReplayState::Disputed)
     };
-    let Some(row) = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying) else {
+    if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying)
+        || state.disputes.delay(job)
+        || state.replays_of(job).any(|replay| is_open(replay.state))
+        || suspects::replay_next(state, ctx, job)
+    {
         return;
-    };
-    if state.disputes.delay(job) || state.replays_of(job).any(|replay| is_open(replay.state)) {
-        return;
+    }
+    let Some(row) = state.jobs.get(&job) else { return };
+    if let Some(round) = suspects::first_false_round(state, job)
+        && rollback::is_possible(state, ctx.now_ms, row)
+    {
+        return rollback::roll_back(state, ctx, job, round);
     }
     if row.accepted == Some(false) {
         let text = row.reason.clone();
@@ -167,9 +166,11 @@ fn majority_accuracy(state: &State, reports: &[(MachineId, Accuracy)]) -> Option
 /// unless a segment has stayed unchecked.
 /// Returns each member's credit in micro-ut.
 fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
+    // The rounds that a rollback has kept have passed an earlier sample, and are paid in any case.
+    let kept = state.rollback_rounds(job).last().copied().unwrap_or(0);
     let unopened: BTreeSet<(u32, MachineId, u32)> = state
         .replays_of(job)
-        .filter(|replay| replay.state == ReplayState::Unopened)
+        .filter(|replay| replay.state == ReplayState::Unopened && replay.round >= kept)
         .filter_map(|replay| {
             let task = state.jobs.tasks().get(&(job, replay.round, replay.virtual_worker))?;
             Some((replay.round, task.machine, task.attempt))
@@ -185,7 +186,7 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
             *tasks = tasks.saturating_add(1);
         }
     }
-    let is_checked = state.replays_of(job).all(|replay| replay.state != ReplayState::Unchecked);
+    let is_checked = state.sample_of(job).all(|replay| replay.state != ReplayState::Unchecked);
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return Vec::new() };
     let credit = row.spec.credit_micro_ut();
     let mut credits = Vec::new();
@@ -217,95 +218,6 @@ fn replayers(state: &State, job: JobId) -> Vec<MachineId> {
     equal.filter_map(|replay| replay.verifier).filter(|machine| !row.is_guilty(*machine)).collect()
 }
 
-/// One payment in the settlement of a training job, with its cause and its recipient.
-struct Payment {
-    cause: Cause,
-    machine: MachineId,
-    owner: AccountId,
-    amount: Money,
-}
-
-/// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold
-/// covers every machine for the whole rental. If replays after the rental's end exceed that, the
-/// last payments get what is left.
-pub(crate) fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some(row) = state.jobs.get(&job) else { return };
-    let (fee_bp, payments) = (row.fee_bp, payments(row));
-    let mut total = Money::ZERO;
-    let mut fees = Vec::new();
-    for payment in payments {
-        let paid = pay_one(state, ctx, job, &payment);
-        total = total.checked_add(paid).unwrap_or(Money::MAX);
-        record_payment(state, job, &payment, paid);
-        fees.push((payment.owner, payment.machine, paid.fee_paid(fee_bp).unwrap_or(Money::ZERO)));
-    }
-    let fee = total.fee_paid(fee_bp).unwrap_or(Money::ZERO);
-    job_holds::fee_from_hold(state, ctx, job, fee);
-    for (owner, machine, fee) in fees {
-        rewards::subsidise(state, ctx, owner, machine, fee, Reference::Job(job));
-    }
-}
-
-/// Makes one payment to the owner's payout account, after first topping up the machine's deposit.
-fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) -> Money {
-    let Payment { cause, machine, owner, amount } = *payment;
-    let payee = keys::payee(state, owner);
-    let deposit = stakes::withheld_share(state, machine, amount);
-    let own = if payee == owner { amount } else { deposit };
-    let paid = job_holds::pay_from_hold(state, ctx, job, owner, own, cause);
-    stakes::add_to_deposit(state, ctx, owner, machine, deposit.at_most(paid));
-    let rest = job_holds::pay_from_hold(state, ctx, job, payee, amount.saturating_sub(own), cause);
-    let amount = paid.checked_add(rest).unwrap_or(Money::MAX);
-    pool_fees::on_pay(state, ctx, Payout { machine, payee, amount, deposit }, Earning::Job(job));
-    amount
-}
-
-/// Returns a job's payments: training first, then verification, each in the job's order of
-/// machines.
-fn payments(row: &JobRow) -> Vec<Payment> {
-    let rent = |price: Money, ms: u64| price.rent_paid(ms).unwrap_or(Money::MAX);
-    let honest = || row.members.iter().filter(|member| member.status != MemberStatus::Guilty);
-    let training = honest().map(|member| Payment {
-        cause: Cause::PayTraining,
-        machine: member.machine,
-        owner: member.owner,
-        amount: rent(member.price_per_hour, member.trained_ms.saturating_sub(member.unpaid_ms)),
-    });
-    let verification = honest().map(|member| Payment {
-        cause: Cause::PayVerification,
-        machine: member.machine,
-        owner: member.owner,
-        amount: rent(member.price_per_hour, member.verified_ms),
-    });
-    let outside =
-        row.external_verifiers.iter().filter(|verifier| !verifier.guilty).map(|verifier| Payment {
-            cause: Cause::PayVerification,
-            machine: verifier.machine,
-            owner: verifier.owner,
-            amount: rent(verifier.price_per_hour, verifier.verified_ms),
-        });
-    training.chain(verification).chain(outside).collect()
-}
-
-/// Records a payment in the job's row.
-fn record_payment(state: &mut State, job: JobId, payment: &Payment, paid: Money) {
-    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
-    let add = |to: &mut Money| *to = to.checked_add(paid).unwrap_or(Money::MAX);
-    if let Some(member) = row.member_mut(payment.machine) {
-        let verified = payment.cause == Cause::PayVerification;
-        return add(if verified {
-            &mut member.paid_verification
-        } else {
-            &mut member.paid_training
-        });
-    }
-    if let Some(verifier) =
-        row.external_verifiers.iter_mut().find(|verifier| verifier.machine == payment.machine)
-    {
-        add(&mut verifier.paid);
-    }
-}
-
 /// Names a segment or, if its round is given, a model.
 pub(super) fn describe(segment: u64, model: Option<u32>) -> String {
     model.map_or_else(
@@ -331,8 +243,11 @@ pub(super) fn reject(
         return close::close(state, ctx, job, JobState::Rejected, reason, text);
     }
     member_status::mark_guilty(state, job, accused);
+    // A convicted machine's earlier segments decide how far the job is rolled back.
+    let false_round = suspects::first_false_round(state, job);
     let is_moot = |replay: &&ReplayRow| {
         replay.prover == accused
+            && !(state.is_suspect_segment(job, replay.segment) && Some(replay.round) < false_round)
             && matches!(replay.state, ReplayState::Waiting | ReplayState::Replayed)
     };
     for segment in

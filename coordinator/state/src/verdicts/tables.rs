@@ -13,6 +13,8 @@ subsystem! {
         pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays",
         /// The objection of each replay's dissenter.
         pub(super) dissents: Table<(JobId, u64), Dissent, 64> = "dissents",
+        /// The replays that a conviction has caused, and that are not in their job's sample.
+        pub(super) suspects: Table<(JobId, u64), (), 64> = "suspect_segments",
     }
 }
 

@@ -4,14 +4,15 @@
 //! model for free. A refereed job is therefore paid without that replay, provided that the coordinators
 //! store what a replay needs. Its buyer can then repeat the segment and challenge it.
 
-use super::replay_leases;
+use super::{replay_leases, settle};
 use crate::{
+    closing::CloseReason,
     context::Context,
     disputes::{claims, opening, vote},
     ids::{Hash, JobId},
     rows::{
         disputes::{Subject, Verdict},
-        replays::{ReplayRow, ReplayState},
+        replays::{Dissent, ReplayRow, ReplayState},
     },
     state::State,
 };
@@ -31,12 +32,11 @@ pub(super) fn storage_failures(state: &State, (job, segment): (JobId, u64)) -> u
 /// are. Verifiers get another chance after that finding, because the inputs may have arrived late.
 pub(super) fn give_up(state: &mut State, ctx: &mut Context, key @ (job, segment): (JobId, u64)) {
     let subject = Subject::Replay(segment);
+    if state.is_suspect_segment(job, segment) {
+        return give_up_suspect(state, ctx, key);
+    }
     if vote::count(state, job, subject, Verdict::Stored) > 0 {
-        let text = format!(
-            "No verifier has completed a replay of segment {segment} of job {job}, which stays unchecked."
-        );
-        ctx.event("job.segment_unchecked", job, text);
-        return replay_leases::withdraw(state, ctx, key, ReplayState::Unchecked);
+        return leave(state, ctx, key);
     }
     let Some((row, replay)) = state.jobs.get(&job).zip(state.verdicts.replays.get(&key)) else {
         return;
@@ -45,6 +45,30 @@ pub(super) fn give_up(state: &mut State, ctx: &mut Context, key @ (job, segment)
     let claimed = claims::storage(job, replay.prover, &inputs(state, job, replay), bytes);
     replay_leases::withdraw(state, ctx, key, ReplayState::Disputed);
     opening::inspect_storage(state, ctx, subject, &claimed);
+}
+
+/// Ends a replay that a conviction has caused. An objection to an eliminated machine's result stands
+/// unless it was refuted. Missing inputs never fail the job, because that would void honest work.
+fn give_up_suspect(state: &mut State, ctx: &mut Context, key @ (job, segment): (JobId, u64)) {
+    let is_guilty =
+        |of: &Dissent| state.jobs.get(&job).is_some_and(|row| row.is_guilty(of.accused));
+    let Some(Dissent { accused, model, .. }) =
+        state.verdicts.dissents.get(&key).copied().filter(is_guilty)
+    else {
+        return leave(state, ctx, key);
+    };
+    let what = settle::describe(segment, model);
+    let text = format!("A replay contradicts what machine {accused} gave as {what}.");
+    settle::reject(state, ctx, key, accused, (CloseReason::ProofRejected, &text));
+}
+
+/// Ends a segment's replay without a result.
+fn leave(state: &mut State, ctx: &mut Context, key @ (job, segment): (JobId, u64)) {
+    let text = format!(
+        "No verifier has completed a replay of segment {segment} of job {job}, which stays unchecked."
+    );
+    ctx.event("job.segment_unchecked", job, text);
+    replay_leases::withdraw(state, ctx, key, ReplayState::Unchecked);
 }
 
 /// Returns the artifacts without which a verifier cannot replay a segment. It recomputes a missing

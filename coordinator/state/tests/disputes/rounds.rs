@@ -193,12 +193,15 @@ fn one_honest_verifier_convicts_a_lying_provider() {
 }
 
 #[test]
-fn a_rejected_training_pays_its_honest_member() {
-    for spec in specs(2) {
+fn a_training_whose_sample_is_false_pays_its_honest_member() {
+    // The short rental has ended at the verdict, so that the training cannot be repeated.
+    let ends = [(3_600, JobState::Settled), (120, JobState::Rejected)];
+    for (spec, (rental_s, end)) in specs(2).iter().flat_map(|of| ends.map(|end| (of, end))) {
         let mut sim = refereed_market(2, 2);
         sim.behaviour("m2").lie_delta = true;
-        let job = sim.submit(2, spec, 3_600);
-        assert_eq!(sim.until_closed(job), JobState::Rejected);
+        let job = sim.submit(2, spec.clone(), rental_s);
+        assert_eq!(sim.until_closed(job), end);
+        assert_eq!(models(&sim, job) == expected_models(2, 2), end == JobState::Settled);
         sim.assert_convicted(job, "m2");
         sim.assert_paid_in_full(job, "m1");
         check_escrow(&sim, job);

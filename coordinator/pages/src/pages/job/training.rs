@@ -229,6 +229,7 @@ fn proof(job: &v1::Job) -> Html {
     let rows: Html = proof
         .replayed
         .iter()
+        .chain(&proof.suspects)
         .take(ROWS)
         .map(|replay| {
             html(
