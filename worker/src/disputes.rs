@@ -18,23 +18,25 @@ const FOLLOW_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The ids of the disputes that are being followed.
 pub(crate) type Followed = Mutex<BTreeSet<[u8; 20]>>;
 
-/// Returns the disputes that a request selects. Where one coordinator could lie by omission, the lists of
-/// all coordinators are joined.
+/// Returns the disputes and openings that a request selects. Where one coordinator could lie by omission,
+/// the lists of all coordinators are joined.
 pub(crate) async fn list(
     coordinators: &Coordinators,
     request: &v1::ListDisputesRequest,
-) -> Vec<v1::Dispute> {
-    let mut disputes = Vec::new();
+) -> v1::ListDisputesReply {
+    let mut all = v1::ListDisputesReply::default();
     for coordinator in coordinators.preferred_first() {
         let mut client = JobsClient::new(coordinator.channel.clone());
         if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, client.list_disputes(request.clone())).await {
-            disputes.extend(reply.into_inner().disputes);
+            let v1::ListDisputesReply { disputes, openings } = reply.into_inner();
+            all.disputes.extend(disputes);
+            all.openings.extend(openings);
             if coordinators.distrusted().is_none() {
                 break;
             }
         }
     }
-    disputes
+    all
 }
 
 /// Follows a dispute in the background until it is closed, unless it is followed already. Its verdict is
@@ -55,7 +57,8 @@ pub(crate) fn log_verdict(
         loop {
             sleep(interval).await;
             interval = (interval * 5 / 4).min(FOLLOW_INTERVAL_MAX);
-            let Some(found) = list(&coordinators, &request).await.into_iter().next() else {
+            let Some(found) = list(&coordinators, &request).await.disputes.into_iter().next()
+            else {
                 continue;
             };
             let is_closed = found.stage == "closed";

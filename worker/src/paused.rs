@@ -1,20 +1,22 @@
-//! Plays disputes while the machine is paused, because silence would cost its pay and its deposit.
+//! Plays disputes and opens traces while the machine is paused, because silence would cost its pay and,
+//! in a dispute, its deposit.
 //!
 //! A paused worker has no session. With one, the machine would count as online, and its rentals would be
-//! billed. The worker therefore polls for its turns, has the voters endorse each assignment, and submits
-//! the move itself.
+//! billed. The worker therefore polls for its assignments, has the voters endorse each one, and submits
+//! the report itself.
 
 use crate::{
-    agent::{Assignment, Event, Task},
+    agent::{Assignment, Event, Report, Task},
     artifacts::blocking,
     availability::{self, WorkerStatus},
     clock::Clock,
     convert, disputes,
     mailbox::Mailbox,
-    run::{ArrayEnv, RunnerEnv, Runners},
+    run::{ArrayEnv, RunnerEnv, Runners, opening_report},
     session::cluster_of,
     submit::submit,
 };
+use futures::future::join_all;
 use matrixai_proto::v1::{self, query::Kind};
 use matrixai_protocol::ids::machine_id;
 use prost::Message as _;
@@ -24,11 +26,13 @@ use tokio::{
     time::sleep,
 };
 
-/// The interval at which the machine's disputes are read. Every round allows at least a minute.
+/// The interval at which the machine's assignments are read. A move has at least a minute, and an
+/// opening has 20 seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval after a move, when the next round is about to begin.
 const NEXT_ROUND_INTERVAL: Duration = Duration::from_millis(500);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which a coordinator's clock is awaited. An unreachable one must not delay an opening.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The parts of the worker that a runner needs.
 type Worker<'a> = (&'a Arc<RunnerEnv>, &'a Arc<ArrayEnv>, &'a Arc<Clock>);
@@ -42,16 +46,18 @@ impl Drop for RunningMove {
     }
 }
 
-/// Waits until the machine may run, and makes its moves meanwhile.
+/// Waits until the machine may run, and makes its moves and opens its traces meanwhile.
 pub(crate) async fn wait(
     status: &mut watch::Receiver<WorkerStatus>,
-    worker @ (env, ..): Worker<'_>,
+    worker @ (env, _, clock): Worker<'_>,
 ) {
     env.compute.set_paused(true);
     tokio::select! {
         biased;
         () = availability::wait_for_status(status, WorkerStatus::may_run) => {}
         never = play(worker) => match never {},
+        // A move can take longer than an opening may wait.
+        never = open_traces(env, clock) => match never {},
     }
     env.compute.set_paused(false);
 }
@@ -61,7 +67,8 @@ async fn play(worker @ (env, _, clock): Worker<'_>) -> Infallible {
     loop {
         let mut interval = POLL_INTERVAL;
         for key in turns(env, machine).await {
-            if let Some(assignment) = endorsed(env, machine, key).await {
+            let assignment = endorsed(env, machine, key).await;
+            if let Some(assignment) = assignment.filter(|of| matches!(of.task, Task::Dispute(_))) {
                 set_clock(env, clock).await;
                 make_move(worker, assignment).await;
                 interval = NEXT_ROUND_INTERVAL;
@@ -71,10 +78,35 @@ async fn play(worker @ (env, _, clock): Worker<'_>) -> Infallible {
     }
 }
 
-/// Returns the keys of the assignments of the moves that the machine has to make.
-async fn turns(env: &RunnerEnv, machine: [u8; 20]) -> BTreeSet<String> {
+async fn open_traces(env: &RunnerEnv, clock: &Clock) -> Infallible {
+    let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
+    loop {
+        let keys = BTreeSet::from_iter(at_stake(env, machine).await.openings);
+        if !keys.is_empty() {
+            set_clock(env, clock).await;
+            join_all(keys.into_iter().map(|key| open_trace(env, machine, key))).await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn open_trace(env: &RunnerEnv, machine: [u8; 20], key: String) {
+    let Some(assignment) = endorsed(env, machine, key).await else { return };
+    let journal = Arc::clone(&env.journal);
+    if let Some(report) = blocking(move || opening_report(&assignment, &journal)).await {
+        submit_report(env, &report).await;
+    }
+}
+
+/// Returns the disputes and the openings on which the machine's money depends.
+async fn at_stake(env: &RunnerEnv, machine: [u8; 20]) -> v1::ListDisputesReply {
     let request =
         v1::ListDisputesRequest { machine: machine.into(), at_stake: true, ..Default::default() };
+    disputes::list(&env.coordinators, &request).await
+}
+
+/// Returns the keys of the assignments of the moves that the machine has to make.
+async fn turns(env: &RunnerEnv, machine: [u8; 20]) -> BTreeSet<String> {
     let is_turn = |dispute: &v1::Dispute| {
         let mut parties = [&dispute.defender, &dispute.challenger].into_iter().flatten();
         dispute.stage == "playing"
@@ -82,15 +114,14 @@ async fn turns(env: &RunnerEnv, machine: [u8; 20]) -> BTreeSet<String> {
     };
     let key =
         |dispute: v1::Dispute| format!("dispute/{}/{}", hex::encode(&dispute.id), dispute.hearing);
-    disputes::list(&env.coordinators, &request).await.into_iter().filter(is_turn).map(key).collect()
+    at_stake(env, machine).await.disputes.into_iter().filter(is_turn).map(key).collect()
 }
 
-/// Returns the move with this key, if the voters agree that it is assigned to the machine.
+/// Returns the assignment with this key, if the voters agree that the machine has it.
 async fn endorsed(env: &RunnerEnv, machine: [u8; 20], key: String) -> Option<Assignment> {
     let query = Kind::Assignment(v1::AssignmentQuery { machine: machine.into(), key });
     let answer = env.coordinators.endorsed(env.sealer.cluster_id(), vec![query]).await.pop()??;
-    let assignment = convert::assignment(v1::Assignment::decode(answer.as_slice()).ok()?).ok()?;
-    matches!(assignment.task, Task::Dispute(_)).then_some(assignment)
+    convert::assignment(v1::Assignment::decode(answer.as_slice()).ok()?).ok()
 }
 
 /// Adopts the median of the coordinators' ledger times. Signatures expire in ledger time, which the
@@ -99,8 +130,7 @@ async fn set_clock(env: &RunnerEnv, clock: &Clock) {
     let asked = env.coordinators.preferred_first().into_iter().map(|coordinator| async move {
         cluster_of(coordinator.channel.clone(), CALL_TIMEOUT).await.ok()?.now_ms
     });
-    let mut times: Vec<u64> =
-        futures::future::join_all(asked).await.into_iter().flatten().collect();
+    let mut times: Vec<u64> = join_all(asked).await.into_iter().flatten().collect();
     times.sort_unstable();
     if let Some(ledger_ms) = times.get(times.len() / 2) {
         clock.observe(*ledger_ms);
@@ -116,14 +146,18 @@ async fn make_move((env, arrays, clock): Worker<'_>, assignment: Assignment) {
         RunningMove(Runners::new(Arc::clone(env), Arc::clone(arrays), mailbox, Arc::clone(clock)));
     running.0.start(assignment);
     let Some(Event::Produced { report, .. }) = events.recv().await else { return };
-    let commands = v1::Batch::decode(report.payload.as_slice()).unwrap_or_default().commands;
-    for command in commands.into_iter().filter_map(|command| command.kind) {
-        if let Err(error) = submit(&env.coordinators, &env.sealer, command).await {
-            tracing::warn!(key = report.key, %error, "the ledger has not accepted a move");
-        }
-    }
+    submit_report(env, &report).await;
     let journal = Arc::clone(&env.journal);
     if let Err(error) = blocking(move || journal.forget(&report.key, report.part)).await {
         tracing::warn!(%error, "failed to remove a submitted move from the journal");
+    }
+}
+
+async fn submit_report(env: &RunnerEnv, report: &Report) {
+    let commands = v1::Batch::decode(report.payload.as_slice()).unwrap_or_default().commands;
+    for command in commands.into_iter().filter_map(|command| command.kind) {
+        if let Err(error) = submit(&env.coordinators, &env.sealer, command).await {
+            tracing::warn!(key = report.key, %error, "the ledger has not accepted a report");
+        }
     }
 }

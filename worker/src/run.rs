@@ -358,6 +358,12 @@ fn end(assignment: &Assignment, mask: &HashMask, result: Result<(), Failure>) ->
     TaskEnd::Failed { report: Some(report), retry: reduction && reason != "bad_data" }
 }
 
+/// Builds the report that opens a segment's trace, or returns `None` for any other assignment.
+pub(crate) fn opening_report(assignment: &Assignment, journal: &Journal) -> Option<Report> {
+    let is_opening = matches!(assignment.task, Task::Open(_));
+    is_opening.then(|| immediate_report(assignment, journal, &Leases::default())).flatten()
+}
+
 /// Builds the report for an assignment that needs no computation: opening a commitment, confirming
 /// a rental's start, or returning chunks.
 pub(crate) fn immediate_report(

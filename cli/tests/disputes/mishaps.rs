@@ -11,6 +11,7 @@ use crate::{
     harness::{
         Cluster,
         machine::{Behaviour, Machine},
+        trainings::Trainings,
         until,
     },
     inference::{INFER, cached_model, random_model},
@@ -76,6 +77,27 @@ fn a_paused_verifier_convicts_a_forger_although_the_store_is_full_and_a_pardon_r
     cluster.run(&["admin", "pardon", &forger, "--key", "operator.key"]);
     cluster.run(&["offer", "make", &forger, "--price", "0.4", "--key", "trainer-2.key"]);
     cluster.wait_for_event("disputes.resumed", &nobody);
+}
+
+#[test]
+fn a_paused_provider_opens_its_traces() {
+    let mut cluster = Cluster::start();
+    cluster.add_workers(&["0.3"; 2]);
+    let [provider, verifier] = [0, 1].map(|worker| cluster.workers[worker].text("machine"));
+    let pause = |data: &str, machine: &str| {
+        cluster.run(&["worker", "pause", "--now", "--data", data]);
+        cluster.until("the machine is offline", |_| status(&cluster, machine) == "offline");
+    };
+    // The replays wait for the only verifier, so the provider is paused before they are reported.
+    pause("worker-2/data", &verifier);
+    let job = Trainings::new(&cluster).submit(|spec, _| spec.rounds = 2);
+    cluster.follow(&job, "it is being verified", |job| job.state == "verifying");
+    pause("worker-1/data", &provider);
+    cluster.run(&["worker", "resume", "--data", "worker-2/data"]);
+    let closed = cluster.follow(&job, "it is closed", |job| job.closed_ms > 0);
+    let states = Vec::from_iter(closed.proof.unwrap().replayed.into_iter().map(|of| of.state));
+    assert_eq!((&*closed.state, states), ("settled", vec!["equal".to_owned(); 2]));
+    assert_eq!(status(&cluster, &provider), "offline");
 }
 
 #[test]

@@ -14,7 +14,7 @@ const DURATION_MS: u64 = 2 * 3_600_000;
 /// A mishap during a dispute. In every job that has one, the buyer also deletes the job when it closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mishap {
-    /// The machine is offline for the ledger and does nothing but move, as a paused worker does.
+    /// The machine is offline for the ledger and only moves and opens its traces, as a paused worker does.
     Pause,
     /// A majority of the coordinators cannot store evidence, so that nobody can move.
     FullStores,
@@ -73,7 +73,7 @@ impl Course {
         let is_move = matches!(task, Task::Dispute { .. });
         (!is_move || self.allows_moves())
             && match self.active().filter(|_| is_honest) {
-                Some(Mishap::Pause) => is_move,
+                Some(Mishap::Pause) => is_move || matches!(task, Task::Open { .. }),
                 Some(Mishap::Outage) => false,
                 Some(Mishap::FullStores) | None => true,
             }

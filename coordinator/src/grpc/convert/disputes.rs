@@ -38,7 +38,11 @@ pub(crate) fn dispute_list(
         _ => Box::new(state.disputes().rev()),
     };
     let rows = candidates.filter(is_selected).take(LISTED_MAX);
-    Ok(v1::ListDisputesReply { disputes: rows.map(|row| dispute(state, row)).collect() })
+    let openings = machine.filter(|_| request.at_stake).map(|machine| state.openings(machine));
+    Ok(v1::ListDisputesReply {
+        disputes: rows.map(|row| dispute(state, row)).collect(),
+        openings: openings.into_iter().flatten().map(|opening| opening.key).collect(),
+    })
 }
 
 pub(crate) fn dispute(state: &State, row: &DisputeRow) -> v1::Dispute {
