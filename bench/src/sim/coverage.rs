@@ -29,12 +29,8 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 4] = [
+const NOT_SIMULATED: [(&str, &str); 3] = [
     ("ReportStorage", "simulated coordinators have no artifact store to measure"),
-    (
-        "ReportEvidenceSpace",
-        "simulated coordinators have no artifact store; `incentives disputes` sends it",
-    ),
     ("PardonMachine", "the checks of payments recognise a convicted machine by its suspension"),
     ("ReplaceNode", "simulated administrators send its addition, promotion and removal separately"),
 ];
@@ -70,12 +66,15 @@ pub enum Case {
     StepsDisputed,
     ServedAnswerDisputed,
     BuyerChallenged,
+    MovedWhilePaused,
+    ClocksStopped,
+    DeletedAfterDispute,
     EntryBackdated,
     UnknownLeaderDuringRecovery,
 }
 
 impl Case {
-    const ALL: [Self; 29] = [
+    const ALL: [Self; 32] = [
         Self::ProgramCompleted,
         Self::NoisyProgramCompleted,
         Self::WasmCompleted,
@@ -103,6 +102,9 @@ impl Case {
         Self::StepsDisputed,
         Self::ServedAnswerDisputed,
         Self::BuyerChallenged,
+        Self::MovedWhilePaused,
+        Self::ClocksStopped,
+        Self::DeletedAfterDispute,
         Self::EntryBackdated,
         Self::UnknownLeaderDuringRecovery,
     ];
@@ -115,7 +117,10 @@ impl Case {
             | Self::RoundsDisputed
             | Self::StepsDisputed
             | Self::ServedAnswerDisputed
-            | Self::BuyerChallenged => SeedWorkload::LanguageModels,
+            | Self::BuyerChallenged
+            | Self::MovedWhilePaused
+            | Self::ClocksStopped
+            | Self::DeletedAfterDispute => SeedWorkload::LanguageModels,
             Self::EntryBackdated | Self::UnknownLeaderDuringRecovery => SeedWorkload::General,
             _ => SeedWorkload::VerifiedJobs,
         }

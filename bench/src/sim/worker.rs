@@ -269,6 +269,17 @@ impl SimWorker {
         self.step_tasks = StepTasks::default();
     }
 
+    /// Returns the report of a paused worker, which only makes its moves and opens its traces.
+    pub(crate) fn answer_while_paused(&mut self, task: &Task) -> Option<Kind> {
+        match task {
+            Task::Dispute(_) => {
+                Some(self.secrets.compute(&self.key, self.behaviour, task).pop()?.1)
+            }
+            Task::Open(_) => self.secrets.open(&self.key, self.behaviour, task),
+            _ => None,
+        }
+    }
+
     /// Restarts the worker's process from its journal of saved results.
     pub fn restart(&mut self) {
         self.up = true;

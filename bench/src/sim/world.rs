@@ -7,6 +7,7 @@ mod end;
 mod faults;
 mod hosts;
 mod joining;
+mod mishaps;
 mod outputs;
 mod requests;
 mod sessions;
@@ -36,7 +37,8 @@ use matrixai_coordinator::{
     snapshots::SnapshotRef,
 };
 use matrixai_proto::v1::{Outcome, PeerStatus};
-use matrixai_state::State;
+use matrixai_state::{State, ids::Key};
+use mishaps::Mishaps;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -253,8 +255,9 @@ pub struct World {
     healing: bool,
     workload: SeedWorkload,
     aggregator: Aggregator,
-    /// The time of each recent comparison or finding, by node and encoded command.
-    findings: BTreeMap<(u64, Vec<u8>), Micros>,
+    /// The time of each recent command whose sender awaits no reply, by its key and its encoding.
+    submitted: BTreeMap<(Key, Vec<u8>), Micros>,
+    mishaps: Mishaps,
     /// Whether the cluster's policy required a minimum account balance at any time in the
     /// simulation.
     minimum: bool,
@@ -360,7 +363,8 @@ impl World {
             healing: false,
             workload,
             aggregator: Aggregator::default(),
-            findings: BTreeMap::new(),
+            submitted: BTreeMap::new(),
+            mishaps: Mishaps::new(draw),
             minimum: false,
             readers: [1; READERS],
             canary: Vec::new(),

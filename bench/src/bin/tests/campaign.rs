@@ -26,6 +26,7 @@ fn verified_jobs_complete_and_are_paid() {
 #[test]
 fn step_jobs_are_settled_and_disputes_are_decided() {
     let mut missing = vec![Case::StepJobSettled, Case::RoundsDisputed, Case::BuyerChallenged];
+    missing.extend([Case::MovedWhilePaused, Case::ClocksStopped, Case::DeletedAfterDispute]);
     for seed in (0..64).filter(|seed| SeedWorkload::of(*seed) == SeedWorkload::LanguageModels) {
         let unreached = run_seed(seed).unwrap().coverage.unreached();
         missing.retain(|case| unreached.contains(case));

@@ -1,5 +1,6 @@
 //! Checks that the referee never convicts an honest machine, however many others lie, and that
-//! nothing else in a job costs a machine its deposit.
+//! nothing else in a job costs a machine its deposit. Neither a full store nor a deletion may keep a
+//! party from playing.
 
 use super::{CheckResult, FirstApplication, ensure};
 use crate::sim::{
@@ -10,13 +11,15 @@ use crate::sim::{
 use matrixai_proto::v1::command::Kind;
 use matrixai_state::{
     State,
-    disputes::{DisputeRow, Side, Subject, Verdict},
+    disputes::{DisputeRow, DisputeStage, Side, Subject, Verdict},
     ids::{JobId, MachineId},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 const HONEST: &str = "an honest machine is never convicted";
 const VOTES: &str = "only the referee costs a machine its deposit";
+const CLOCKS: &str = "no clock runs while evidence cannot be stored";
+const INPUTS: &str = "a deleted job keeps its inputs while a game can continue";
 
 /// Tracks which machines have had the opportunity to lie.
 #[derive(Debug, Default)]
@@ -24,6 +27,8 @@ pub struct DisputeChecker {
     /// The numbers by which the scripts of jobs refer to the machines.
     numbers: BTreeMap<MachineId, u64>,
     liars: BTreeSet<MachineId>,
+    /// The ledger time at which the current stall began, in ms.
+    stalled_ms: Option<u64>,
 }
 
 impl DisputeChecker {
@@ -52,6 +57,7 @@ impl DisputeChecker {
         for command in accepted.iter().filter(|of| is_result(&of.kind) && is_invented(of)) {
             self.add_liar(MachineId::of_key(state.cluster_id(), &command.key));
         }
+        self.check_mishaps(first, coverage)?;
         for event in &applied.events {
             let job = JobId(event.subject);
             match event.kind {
@@ -78,6 +84,40 @@ impl DisputeChecker {
                 _ => continue,
             }
             state.disputes_in(job).try_for_each(|row| self.check_convicts(state, row))?;
+        }
+        Ok(())
+    }
+
+    fn check_mishaps(
+        &mut self,
+        first: FirstApplication<'_>,
+        coverage: &mut Coverage,
+    ) -> CheckResult {
+        let (state, now_ms) = (first.after, first.seen.applied.now_ms);
+        self.stalled_ms = state.are_disputes_stalled().then(|| self.stalled_ms.unwrap_or(now_ms));
+        for row in state.disputes() {
+            let is_deleted = state.deletion(row.job.0).is_some();
+            coverage.case(
+                Case::DeletedAfterDispute,
+                is_deleted && first.before.deletion(row.job.0).is_none(),
+            );
+            if row.stage == DisputeStage::Closed {
+                continue;
+            }
+            ensure(INPUTS, !is_deleted || state.is_disputable(row.job), || format!("{row:?}"))?;
+            // The first charge in a stall still includes the time before it.
+            let is_stopped = |old: &&DisputeRow| {
+                old.stage == DisputeStage::Playing
+                    && old.rounds.len() == row.rounds.len()
+                    && old.charged_ms < row.charged_ms
+                    && self.stalled_ms.is_some_and(|since_ms| since_ms <= old.charged_ms)
+            };
+            if let Some(old) = first.before.dispute(row.id).filter(is_stopped) {
+                coverage.case(Case::ClocksStopped, true);
+                let mut parties = old.parties.iter().zip(&row.parties);
+                let is_kept = parties.all(|(old, new)| old.clock_ms <= new.clock_ms);
+                ensure(CLOCKS, is_kept, || format!("{old:?} has become {row:?}"))?;
+            }
         }
         Ok(())
     }

@@ -80,7 +80,8 @@ impl SimulatedUsers {
         commands.into_iter().filter_map(request).collect()
     }
 
-    fn buyer_key(&self, buyer: AccountId) -> Option<Key> {
+    /// Returns the key with which a simulated buyer has created its account.
+    pub fn buyer_key(&self, buyer: AccountId) -> Option<Key> {
         let mut keys = (0..BUYERS).map(|number| bootstrap::key("buyer", number));
         keys.find(|key| self.account(key) == buyer)
     }

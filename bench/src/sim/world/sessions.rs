@@ -42,7 +42,9 @@ impl World {
     fn send_report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
         let open =
             self.workers[worker].session.filter(|(_, session)| self.sessions.contains_key(session));
-        let Some((node, session)) = open else { return };
+        let Some((node, session)) = open.filter(|_| !self.lacks_space_for(&payload)) else {
+            return;
+        };
         let envelope = Envelope {
             cluster_id: self.newest.cluster_id().to_vec(),
             key: self.workers[worker].key.to_vec(),
