@@ -21,7 +21,7 @@ class Result(TypedDict):
     """A recorded figure.
 
     `dirty` marks a tree that differed from the commit, and `exit_status` a benchmark that reported a missed target. A `transcribed` figure was
-    copied from a table that was kept by hand. Only such a figure can have a range `OLDEST..NEWEST` as its commit, or no CPU.
+    copied by hand, from a table or from output. Only such a figure can have a range `OLDEST..NEWEST` as its commit, or no CPU.
     """
 
     value: Value
