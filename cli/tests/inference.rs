@@ -106,19 +106,18 @@ pub(crate) fn swap_model(cluster: &Cluster, worker: usize) {
     falsify_weights(&cached_model(cluster, worker));
 }
 
-/// Negates many weights in a mapped file without changing its CRC-32. The worker cannot notice that, so
+/// Changes many weights in a mapped file without changing its CRC-32. The worker cannot notice that, so
 /// it stands for a lie or for faulty hardware.
 pub(crate) fn falsify_weights(path: &std::path::Path) {
-    // Flipping one bit in each of these words adds the 32nd power of the checksum's polynomial.
-    const EXPONENTS: [usize; 15] = [32, 26, 23, 22, 16, 12, 11, 10, 8, 7, 5, 4, 2, 1, 0];
-    let (bytes, other) = (fs::read(path).unwrap(), random_model(2));
-    let mut falsified = bytes.clone();
-    let windows = bytes.chunks_exact(4 * 33).zip(other.chunks_exact(4 * 33));
-    for (offset, (window, other)) in (0..).step_by(4 * 33).zip(windows) {
+    // This multiple of the checksum's polynomial spares the high bits of exponents, so every number stays
+    // finite. It fits in one aligned load, so even a check that runs during the write gets the same checksum.
+    const MASK: [u8; 8] = [0x3f, 0x80, 0x5e, 0x80, 0x8d, 0x00, 0xfd, 0x80];
+    let (mut falsified, other) = (fs::read(path).unwrap(), random_model(2));
+    for (bytes, other) in falsified.chunks_exact_mut(8).zip(other.chunks_exact(8)) {
         // The header is equal in both models, and the holes of a sparse file are zero.
-        let mut words = window.chunks(4).zip(other.chunks(4));
+        let mut words = bytes.chunks(4).zip(other.chunks(4));
         if words.all(|(word, other)| word != other && word != [0; 4]) {
-            EXPONENTS.iter().for_each(|power| falsified[offset + 4 * (32 - power) + 3] ^= 0x80);
+            bytes.iter_mut().zip(MASK).for_each(|(byte, mask)| *byte ^= mask);
         }
     }
     fs::File::options().write(true).open(path).unwrap().write_all(&falsified).unwrap();
