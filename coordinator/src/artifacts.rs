@@ -544,7 +544,7 @@ impl ArtifactStore {
         };
         let is_full = matches!(written, Err(ArtifactError::Disk(DiskError::Full { .. })));
         if is_full && space == Space::Evidence {
-            self.evidence.note_refusal();
+            self.evidence.refused_evidence.note();
         }
         written
     }

@@ -227,7 +227,7 @@ fn reduce_of(context: Arc<Context>, wire: &v1::ReduceTask) -> Result<Reduce, Bad
         return Err(BadAssignment::Range("the round"));
     }
     if wire.round == 0 {
-        return Ok(Reduce { context, round: 0, before: None, deltas: Vec::new() });
+        return Ok(Reduce { context, round: 0, before: None, deltas: Vec::new(), attempt: 0 });
     }
     if wire.deltas.len() != context.spec.virtual_workers as usize {
         return Err(BadAssignment::Range("the number of deltas"));
@@ -238,7 +238,7 @@ fn reduce_of(context: Arc<Context>, wire: &v1::ReduceTask) -> Result<Reduce, Bad
     };
     let deltas =
         wire.deltas.iter().map(|delta| bytes("deltas", delta)).collect::<Result<_, _>>()?;
-    Ok(Reduce { context, round: wire.round, before: Some(before), deltas })
+    Ok(Reduce { context, round: wire.round, before: Some(before), deltas, attempt: wire.attempt })
 }
 
 fn replay_task(wire: v1::ReplayTask) -> Result<Replay, BadAssignment> {

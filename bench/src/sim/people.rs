@@ -383,6 +383,7 @@ impl SimulatedUsers {
         // A per-task dependency gets the same number of tasks, but either job may still be open or
         // a gang.
         let each_of = newest.filter(|_| self.rng.one_in(6)).and_then(|job| state.array(job));
+        let per_machine = u32::from(self.rng.one_in(4));
         Kind::SubmitArray(Box::new(v1::SubmitArray {
             name: "array".to_owned(),
             tasks: each_of.map_or(1 << self.rng.below(19), |row| row.spec.tasks),
@@ -401,7 +402,8 @@ impl SimulatedUsers {
             } else {
                 Vec::new()
             },
-            per_machine: if self.rng.one_in(6) { 1 } else { 0 },
+            per_machine,
+            max_running: per_machine * self.rng.below(3) as u32,
             within_s: if self.rng.one_in(8) { 20 } else { 0 },
             crashes_max: self.rng.below(3) as u32,
             gang: self.rng.one_in(6),

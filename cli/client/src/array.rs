@@ -41,6 +41,7 @@ mod retry;
 mod schedule;
 mod spec;
 mod streaming;
+mod throttle;
 mod trust;
 mod verified;
 mod verifiers;

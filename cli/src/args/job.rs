@@ -199,7 +199,8 @@ pub(crate) struct RunArgs {
     /// or --from-json, only this many of the first entries are used.
     #[arg(short = 'n', long, help_heading = TASK_HEADING)]
     pub(crate) tasks: Option<u64>,
-    /// Run tasks only for these indices, e.g. 3,7,100-199, or 0-99:4 for every fourth.
+    /// Run tasks only for these indices, e.g. 3,7,100-199, or 0-99:4 for every fourth. As in
+    /// Slurm, 0-15%4 also sets --max-running 4.
     #[arg(long, value_name = "LIST", conflicts_with = "tasks", help_heading = TASK_HEADING)]
     pub(crate) indices: Option<String>,
     /// Run one task per line of this file, including empty lines; - reads standard input. A task
@@ -337,6 +338,9 @@ pub(crate) struct RunArgs {
     /// Maximum number of this job's tasks that run at once on one machine; 0 means as many as fit.
     #[arg(long, value_name = "TASKS", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
     pub(crate) per_machine: u32,
+    /// Maximum number of this job's tasks that run at once on all machines; 0 means no limit.
+    #[arg(long, value_name = "TASKS", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
+    pub(crate) max_running: u32,
     /// Pin each task to its own CPU cores, within one NUMA node if possible.
     #[arg(long, help_heading = PLACEMENT_HEADING)]
     pub(crate) pin: bool,

@@ -128,6 +128,7 @@ pub(super) async fn prepare(
         others: args.others,
         weight: args.weight,
         per_machine: args.per_machine,
+        max_running: args.max_running,
         gang: args.gang,
         network: args.network,
         pin: args.pin,

@@ -2,6 +2,7 @@
 
 use super::{KEY, output_of, own_workers, run, workers_with};
 use crate::harness::{Cluster, needs};
+use serde_json::Value;
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 /// Output files of any size are returned, and a task sees the GPUs that it requested. A job that
@@ -175,4 +176,25 @@ fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
     let job = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let task = &cluster.run(&["job", "tasks", &job])[0];
     assert!(task["stderr"].as_str().unwrap().contains("more memory than the 64 MiB"), "{task}");
+}
+
+#[test]
+fn a_job_runs_exactly_as_many_tasks_at_once_as_its_limit_allows() {
+    let mut cluster = Cluster::start();
+    workers_with(&mut cluster, 3, 2);
+    // Programs run as a different user, who must be able to reach this path.
+    let shared = tempfile::tempdir().unwrap();
+    fs::set_permissions(shared.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    // No task ends before three are running, which takes two machines. Each prints how many it has seen.
+    let script = format!(
+        "cd {}; touch task-{{index}}; until test -e full; do \
+         test $(ls | wc -l) -lt 3 || touch full; done; ls | grep -c task; rm task-{{index}}",
+        shared.path().display()
+    );
+    let flags = ["--indices", "0-23%3", "--within", "100s", "--wait"];
+    let job = run(&cluster, &flags, &["sh", "-c", &script]).unwrap()["job"].clone();
+    let tasks = cluster.run(&["job", "tasks", job.as_str().unwrap()]);
+    let seen = |task: &Value| task["stdout"].as_str().unwrap().trim().parse::<u32>().unwrap();
+    let seen: Vec<u32> = tasks.as_array().unwrap().iter().map(seen).collect();
+    assert_eq!((seen.len(), seen.iter().max()), (24, Some(&3)), "{seen:?}");
 }

@@ -15,7 +15,7 @@ use crate::{
         until,
     },
     inference::{INFER, cached_model, random_model},
-    language_models::buyer,
+    language_models::{add_buyer, buyer},
 };
 use matrixai_proto::v1::{assignment::Task, command::Kind};
 use serde_json::Value;
@@ -142,4 +142,26 @@ fn a_provider_that_returns_after_losing_by_silence_convicts_the_liar_and_is_vind
     let (code, message) = buyer(&market.cluster, &reopen).unwrap_err();
     assert!(code == 1 && message.contains("the recomputed result is correct"), "{message}");
     market.assert_unharmed(0);
+}
+
+#[test]
+fn a_training_that_waits_for_a_full_store_is_paid_when_there_is_space() {
+    let config = format!("[artifacts]\nbytes_max = {STORE_BYTES}\n");
+    let mut cluster = add_buyer(Cluster::builder().config(&config).start());
+    cluster.add_workers(&["0.3"; 2]);
+    let trainings = Trainings::new(&cluster);
+    let refused = (0..23).rev().filter(|power| {
+        fs::write(cluster.home.path().join("filler"), vec![1; 1 << power]).unwrap();
+        buyer(&cluster, "artifact put filler").is_err()
+    });
+    assert!(refused.count() > 0, "the store is not full");
+    let job = trainings.submit(|spec, _| spec.rounds = 2);
+    cluster.wait_for_event("trainings.stalled", &hex::encode([0; 20]));
+    cluster.follow(&job, "it waits for space", |job| job.reason.contains("stores are full"));
+
+    cluster.configure("");
+    cluster.coordinators.iter_mut().for_each(|coordinator| coordinator.kill());
+    cluster.coordinators.iter_mut().for_each(|coordinator| coordinator.restart());
+    assert_eq!(cluster.follow(&job, "it is closed", |job| job.closed_ms > 0).state, "settled");
+    cluster.wait_for_event("trainings.resumed", &hex::encode([0; 20]));
 }

@@ -2,7 +2,8 @@
 //!
 //! Evidence may exceed the store's limit by the reserve. It counts against no quota, so each party to a
 //! game has an allowance of its own. A coordinator that refuses evidence within that allowance tells the
-//! ledger, which stops all clocks while too few voters can store it.
+//! ledger, which stops all clocks while too few voters can store it. The same report says whether the
+//! checkpoints of trainings are refused, which have no reserve.
 
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
 use matrixai_state::{
@@ -43,7 +44,26 @@ pub(crate) struct EvidenceReserve {
     /// The amount by which evidence may exceed the store's limit, in bytes.
     bytes: u64,
     admitted: Mutex<Admitted>,
-    refused_at: Mutex<Option<Instant>>,
+    /// The latest time at which evidence found no space.
+    pub(super) refused_evidence: LatestRefusal,
+    /// The same for an upload by a member of a training.
+    pub(crate) refused_checkpoint: LatestRefusal,
+}
+
+/// The latest time at which one kind of upload was refused for lack of space.
+#[derive(Debug, Default)]
+pub(crate) struct LatestRefusal(Mutex<Option<Instant>>);
+
+impl LatestRefusal {
+    /// Records that an upload has just found no space.
+    pub(crate) fn note(&self) {
+        *lock(&self.0) = Some(Instant::now());
+    }
+
+    /// Returns whether the store still counts as full.
+    pub(super) fn is_recent(&self) -> bool {
+        lock(&self.0).is_some_and(|at| at.elapsed() < FULL_FOR)
+    }
 }
 
 impl EvidenceReserve {
@@ -55,11 +75,6 @@ impl EvidenceReserve {
     /// Returns the amount by which an upload may exceed the store's limit, in bytes.
     pub(super) fn bytes_for(&self, space: Space) -> u64 {
         if space == Space::Evidence { self.bytes } else { 0 }
-    }
-
-    /// Records that evidence has just found no space.
-    pub(super) fn note_refusal(&self) {
-        *lock(&self.refused_at) = Some(Instant::now());
     }
 
     /// Counts an upload against its party's allowance, and returns whether it fits. A repeated upload
@@ -75,10 +90,6 @@ impl EvidenceReserve {
             *counted = size.max(UPLOAD_BYTES_MIN).max(*counted);
         }
         fits
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        lock(&self.refused_at).is_some_and(|at| at.elapsed() < FULL_FOR)
     }
 
     /// Forgets the uploads for games that have ended.

@@ -31,7 +31,7 @@ use matrixai_state::{
     Signer, State,
     custody::{AccessScope, Contents},
     disputes::{Player, Side},
-    ids::{AccountId, DisputeId, JobId, Key},
+    ids::{AccountId, DisputeId, JobId, Key, MachineId},
 };
 use matrixai_transport::Caller;
 use std::{cell::Cell, pin::Pin, time::Duration};
@@ -84,6 +84,17 @@ impl Artifacts for ArtifactsService {
             }
             Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
         });
+        let refusal = |error: ArtifactError| {
+            // A quorum can be missing because one peer is full and another is down.
+            let lacks_space = matches!(
+                error,
+                ArtifactError::Disk(DiskError::Full { .. }) | ArtifactError::NoQuorum { .. }
+            );
+            if from.is_checkpoint && lacks_space {
+                self.shared.artifacts().evidence().refused_checkpoint.note();
+            }
+            status(error)
+        };
         if header.passing {
             if !from.is_training {
                 return Err(Status::permission_denied(
@@ -94,7 +105,7 @@ impl Artifacts for ArtifactsService {
                 .artifacts()
                 .put_transient(sha256, header.size, from.audience, chunks)
                 .await
-                .map_err(status)?;
+                .map_err(refusal)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
         let _reservation = self.reserve_quota(&from, sha256, header.size)?;
@@ -111,7 +122,7 @@ impl Artifacts for ArtifactsService {
                 ),
             Err(_) => {}
         }
-        let replicas = stored.map_err(status)?;
+        let replicas = stored.map_err(refusal)?;
         Ok(Response::new(PutReply { replicas }))
     }
 
@@ -193,6 +204,9 @@ struct Uploader {
     is_overdue: bool,
     /// Whether the uploader is a machine that works for a training or plays in a dispute.
     is_training: bool,
+    /// Whether the upload is for a training on which the uploader works, and has at most the size of one of
+    /// its checkpoints.
+    is_checkpoint: bool,
     signer: Signer,
     /// The dispute in which the uploader has to move, and its role, if the artifact is its evidence.
     party: Option<(DisputeId, Side)>,
@@ -381,6 +395,7 @@ fn may_store(
             bytes_max: 0,
             is_overdue: false,
             is_training: true,
+            is_checkpoint: false,
             signer,
             party: Some((dispute.id, side)),
             audience,
@@ -463,10 +478,22 @@ fn may_store(
         },
         is_overdue: matches!(signer, Signer::Account(account) if job.is_none() && state.storage_bill(account).is_some_and(|of| of.overdue_ms.is_some())),
         is_training,
+        is_checkpoint: matches!(signer, Signer::Machine(machine, _) if is_checkpoint(state, machine, header.size)),
         signer,
         party,
         audience: scope.map_or(Audience::Everybody, Audience::Of),
     })
+}
+
+/// Returns whether a machine trains or verifies a model whose checkpoints can have this many bytes.
+fn is_checkpoint(state: &State, machine: MachineId, bytes: u64) -> bool {
+    /// The size of a trainable parameter with AdamW's two moments, in bytes.
+    const PARAMETER_BYTES: u64 = 12;
+    /// A margin for a checkpoint's samples and for encryption, in bytes.
+    const MARGIN_BYTES: u64 = 16 << 20;
+    let jobs = state.machine(machine).map(|row| state.jobs_of(row)).unwrap_or_default();
+    let parameters = jobs.into_iter().filter_map(|job| Some(state.job(job)?.spec.parameters()));
+    parameters.max().is_some_and(|count| bytes <= count * PARAMETER_BYTES + MARGIN_BYTES)
 }
 
 /// Returns a dispute of a job in which its buyer has to move, and the buyer's role.

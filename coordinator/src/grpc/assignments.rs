@@ -49,7 +49,8 @@ fn wire_task(task: Task) -> Wire {
                 weights: weights.to_vec(),
             })
         }
-        Task::Reduce { context, round, before, deltas } => Wire::Reduce(v1::ReduceTask {
+        Task::Reduce { context, round, before, deltas, attempt } => Wire::Reduce(v1::ReduceTask {
+            attempt,
             context: Some(wire_context(context)),
             ..reduce_task(Reduction { round, before, deltas })
         }),
@@ -249,7 +250,7 @@ fn member_task(task: MemberTask) -> Wire {
 fn reduce_task(Reduction { round, before, deltas }: Reduction) -> v1::ReduceTask {
     let (weights, momentum) = before.map(|(w, m)| (w.to_vec(), m.to_vec())).unwrap_or_default();
     let deltas = deltas.into_iter().map(|delta| delta.to_vec()).collect();
-    v1::ReduceTask { context: None, round, weights, momentum, deltas }
+    v1::ReduceTask { context: None, round, weights, momentum, deltas, attempt: 0 }
 }
 
 fn wire_context(TrainingContext { job, spec, beacon }: TrainingContext) -> v1::TrainingContext {

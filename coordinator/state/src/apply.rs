@@ -337,8 +337,8 @@ impl State {
                     disputes::hearings::play(self, ctx, player?, &c)
                 }
                 DisputeCommand::Judge(c) => disputes::hearings::judge(self, ctx, node()?, c),
-                DisputeCommand::ReportEvidenceSpace { is_full } => {
-                    disputes::stalls::report(self, ctx, node()?, is_full)
+                DisputeCommand::ReportEvidenceSpace { is_full, refuses_checkpoints } => {
+                    disputes::stalls::report(self, ctx, node()?, is_full, refuses_checkpoints)
                 }
             }
             .into(),

@@ -22,7 +22,8 @@
 //! 3. **Leased** (`leasing.rs`, `lease.rs`): the machine gets a range of chunks in proportion to
 //!    its speed, so that all machines finish together. A machine with spare capacity runs several
 //!    jobs at once (`prefetch.rs`, `parallel_leases.rs`). All tasks of a gang are leased together
-//!    (`gang.rs`). `views.rs` builds the assignment that is sent to the machine.
+//!    (`gang.rs`). A job may limit its running tasks (`throttle.rs`). `views.rs` builds the assignment
+//!    that is sent to the machine.
 //! 4. **Run** by the machine's worker (`worker/src/run/array.rs`). The state records the task's
 //!    checkpoints (`checkpoints.rs`) and gives it a grace period before it is stopped (`grace.rs`).
 //!    If its program does not work on that machine, the task moves to other machines (`trials.rs`).
@@ -83,6 +84,7 @@ pub(crate) mod submit;
 pub(crate) mod tables;
 mod task_dependencies;
 pub(crate) mod tenancy;
+mod throttle;
 pub(crate) mod trials;
 mod unavailable;
 mod verdicts;

@@ -128,6 +128,8 @@ pub enum Task {
         /// The weight updates (deltas) of the training round, ordered by the virtual worker that
         /// computed them.
         deltas: Vec<Hash>,
+        /// The fencing token, which changes whenever one of the deltas is replaced.
+        attempt: u32,
     },
     /// Replay one training segment and report the resulting trace root. This occupies the machine's
     /// slot.

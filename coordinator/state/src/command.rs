@@ -360,6 +360,8 @@ pub struct RoundReduced {
     pub job: JobId,
     /// The number of rounds that the model has been trained for; 0 is the initial model.
     pub round: u32,
+    /// The fencing token of the assignment, or 0 if the worker does not know such tokens.
+    pub attempt: u32,
     /// SHA-256 of the weights artifact.
     pub weights: Hash,
     /// The SHA-256 of the artifact that holds the momentum of the outer optimiser, which combines

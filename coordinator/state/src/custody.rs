@@ -185,7 +185,8 @@ impl State {
         self.machines.get(&machine).is_some_and(|row| self.jobs_of(row).contains(&job))
     }
 
-    fn jobs_of(&self, row: &MachineRow) -> Vec<JobId> {
+    /// Returns the jobs for which a machine trains, runs tasks, verifies or plays.
+    pub fn jobs_of(&self, row: &MachineRow) -> Vec<JobId> {
         let replayed = row.slot.and_then(|slot| match slot.lease {
             Lease::Replay { job, .. } => Some(job),
             Lease::Drill { .. } | Lease::Train { .. } | Lease::Array { .. } => None,

@@ -58,7 +58,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 179] = [
+const ORDER: [&str; 181] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -91,7 +91,7 @@ const ORDER: [&str; 179] = [
     "trusted_owners", "machine_keys", "account_keys", "volume_keys",
     "dirty_volumes", "trust_terms", "next_storage_price",
     "job_cuts", "dispute_escrows", "full_evidence_stores", "dispute_stalls", "node_replacements",
-    "suspect_segments", "job_rollbacks",
+    "suspect_segments", "job_rollbacks", "full_checkpoint_stores", "array_throttles",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables

@@ -4,6 +4,7 @@
 
 mod answers;
 mod challenges;
+mod full_stores;
 mod programs;
 mod rollback;
 mod rounds;

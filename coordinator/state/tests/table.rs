@@ -117,6 +117,7 @@ scenarios![
     stakes,
     standalone,
     suspension,
+    throttles,
     tolerance,
     trials,
     two_phase,

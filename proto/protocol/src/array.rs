@@ -60,6 +60,8 @@ pub const STORING_S: u32 = 30;
 pub const NOTICE_RENTAL_DIVISOR: u64 = 4;
 /// The maximum number of retries of a task.
 pub const RETRIES_MAX: u32 = 100;
+/// The highest limit that a job may set on the number of its tasks that run at once.
+pub const RUNNING_LIMIT_MAX: u32 = 10_000;
 /// The highest priority that an array job may have.
 pub const PRIORITY_MAX: u32 = 1_000;
 /// The maximum length of a file path, in bytes.

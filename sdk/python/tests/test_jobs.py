@@ -100,7 +100,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     junk.write_text("no archive")
     options: dict[str, Any] = {
         **dict.fromkeys(["public", "internet", "no_folder", "no_copies"], True),
-        **dict.fromkeys(["cores", "gpus", "disk_gib", "per_machine", "rent", "retries", "priority", "price"], 1),
+        **dict.fromkeys(["cores", "gpus", "disk_gib", "per_machine", "max_running", "rent", "retries", "priority", "price"], 1),
         **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], timedelta(minutes=2)),
         **dict.fromkeys(["after", "files_of"], (cluster.submit(["true"]).id,)),
         "name": "all",

@@ -101,6 +101,8 @@ pub struct Reduce {
     pub before: Option<TrainingState>,
     /// The hashes of the training round's weight deltas, ordered by virtual worker.
     pub deltas: Vec<Hash>,
+    /// The fencing token, which the report repeats.
+    pub attempt: u32,
 }
 
 /// The artifact hashes of a training checkpoint.

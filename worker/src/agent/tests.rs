@@ -57,7 +57,13 @@ fn train(key: &str, virtual_workers: &[u32]) -> Assignment {
 fn reduce(key: &str) -> Assignment {
     task(
         key,
-        Task::Reduce(Reduce { context: context(), round: 0, before: None, deltas: Vec::new() }),
+        Task::Reduce(Reduce {
+            context: context(),
+            round: 0,
+            before: None,
+            deltas: Vec::new(),
+            attempt: 0,
+        }),
     )
 }
 

@@ -72,6 +72,7 @@ pub(super) async fn reduce(job: &Job, task: &Reduce) -> Result<(), Failure> {
     let report = v1::RoundReduced {
         job: task.context.job.to_vec(),
         round: task.round,
+        attempt: task.attempt,
         weights: weights.to_vec(),
         momentum: momentum.to_vec(),
         cpu_us: trainer.take_cpu_us(),

@@ -42,6 +42,7 @@ pub(super) async fn run(job: &Job, reduce: &Reduce) -> Result<(), Failure> {
     let reduced = v1::RoundReduced {
         job: reduce.context.job.to_vec(),
         round: reduce.round,
+        attempt: reduce.attempt,
         weights: weights.to_vec(),
         momentum: momentum.to_vec(),
         watch_correct: reduction.watch_correct,

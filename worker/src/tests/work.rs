@@ -129,6 +129,7 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
             fake.store.artifacts.lock().unwrap().remove(&hash(&task.delta));
         }
         let task = ReduceTask {
+            attempt: 7,
             context: Some(wire.clone()),
             round: 1,
             weights: first.weights.clone(),
@@ -136,6 +137,7 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
             deltas: done.iter().map(|task| task.delta.clone()).collect(),
         };
         let second = reduced(&mut link, "reduce/j/1", task).await;
+        assert_eq!(second.attempt, 7);
         let deltas: Vec<_> = segments
             .iter()
             .map(|s| Weights::from_bytes(&context.spec, &s.delta).unwrap())
@@ -289,6 +291,7 @@ fn failures_are_reported_with_their_reason() {
         let (theta, momentum) = reduce::initial(&context);
         let poison = Weights::new(vec![f32::NAN; theta.len()]).to_bytes();
         let poisoned = ReduceTask {
+            attempt: 1,
             context: Some(wire),
             round: 1,
             weights: fake.store.insert(&theta.to_bytes()).to_vec(),

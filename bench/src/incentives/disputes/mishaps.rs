@@ -107,9 +107,10 @@ impl Course {
         self.phase = if begins { Phase::Active(network.now_ms + DURATION_MS) } else { Phase::Over };
         let machine = honest.0.to_vec();
         let command = match mishap {
-            Mishap::FullStores => {
-                Kind::ReportEvidenceSpace(v1::ReportEvidenceSpace { is_full: begins })
-            }
+            Mishap::FullStores => Kind::ReportEvidenceSpace(v1::ReportEvidenceSpace {
+                is_full: begins,
+                refuses_checkpoints: begins,
+            }),
             _ if begins => Kind::MachineLost(v1::MachineLost { machine, silent_ms: 0 }),
             _ => Kind::MachineOnline(v1::MachineOnline { machine, round_trip_us: 1_000 }),
         };

@@ -112,7 +112,7 @@ impl LeaseChecker {
 fn report_identity(submitted: &LoggedCommand) -> (Key, Vec<u8>) {
     let (key, kind) = match submitted.kind.clone() {
         Kind::RoundReduced(made) => {
-            ([0; 32], Kind::RoundReduced(RoundReduced { cpu_us: 0, ..made }))
+            ([0; 32], Kind::RoundReduced(RoundReduced { cpu_us: 0, attempt: 0, ..made }))
         }
         other => (submitted.key, other),
     };

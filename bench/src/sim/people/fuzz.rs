@@ -179,6 +179,7 @@ impl SimulatedUsers {
                 round: number % 3,
                 weights: fields.hash.clone(),
                 momentum: fields.hash,
+                attempt: number % 4,
                 watch_correct: number,
                 watch_total: 10,
                 cpu_us: 1,
@@ -299,9 +300,10 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
                 marks: Vec::new(),
             })
         }
-        Task::Reduce { context, round, .. } => Kind::RoundReduced(v1::RoundReduced {
+        Task::Reduce { context, round, attempt, .. } => Kind::RoundReduced(v1::RoundReduced {
             job: context.job.0.to_vec(),
             round,
+            attempt,
             weights: hash(),
             momentum: hash(),
             watch_correct: 11,

@@ -106,6 +106,7 @@ impl Secrets {
                 let reduced = v1::RoundReduced {
                     job: reduce.context.job.to_vec(),
                     round: reduce.round,
+                    attempt: reduce.attempt,
                     weights: lie(weights, behaviour.lies_about_models).to_vec(),
                     momentum: momentum.to_vec(),
                     watch_correct: if reading.is_some() { 0 } else { 50 },

@@ -113,7 +113,7 @@ impl World {
     /// Returns a voter's report of its space for evidence, if its view of the ledger is outdated.
     pub(super) fn space_report(&self, view: &State, node: NodeId) -> Option<Kind> {
         let is_full = self.are_stores_full();
-        (view.lacks_evidence_space(node) != is_full)
-            .then_some(Kind::ReportEvidenceSpace(v1::ReportEvidenceSpace { is_full }))
+        let report = v1::ReportEvidenceSpace { is_full, refuses_checkpoints: is_full };
+        (view.lacks_evidence_space(node) != is_full).then_some(Kind::ReportEvidenceSpace(report))
     }
 }

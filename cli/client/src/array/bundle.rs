@@ -3,7 +3,7 @@
 
 use super::{
     bundling::PendingBundle, model_jobs::refuse_model_job, prepare::PreparedArray,
-    verified::TEMPORARY_DIRECTORY,
+    throttle::RULES_WITH_THROTTLE, verified::TEMPORARY_DIRECTORY,
 };
 use crate::{
     Client, Error, Result, TransferDirection, ask,
@@ -26,14 +26,18 @@ const RULES_WITH_AWAY: u32 = 5;
 /// Refuses array jobs whose private data an older cluster would publish, or which it would
 /// misinterpret.
 pub(super) async fn check_cluster(client: &Client, arrays: &[PreparedArray]) -> Result<()> {
-    if arrays.iter().any(|array| array.command.away_s.is_some()) {
+    let newest_option = |PreparedArray { command, .. }: &PreparedArray| {
+        let throttle = (command.max_running > 0).then_some((RULES_WITH_THROTTLE, "--max-running"));
+        throttle.or(command.away_s.map(|_| (RULES_WITH_AWAY, "--away")))
+    };
+    if let Some((rules_version, option)) = arrays.iter().filter_map(newest_option).max() {
         let status =
             ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
-        if status.rules_version < RULES_WITH_AWAY {
-            return Err(Error::refused(
-                "this cluster is too old for --away: upgrade its coordinators, or run without the \
+        if status.rules_version < rules_version {
+            return Err(Error::refused(format!(
+                "this cluster is too old for {option}: upgrade its coordinators, or run without the \
                  option",
-            ));
+            )));
         }
     }
     if arrays.iter().all(|array| array.command.custody.is_none()) {

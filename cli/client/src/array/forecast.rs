@@ -85,11 +85,11 @@ impl Client {
                 None => None,
             };
             let rented = rental.as_ref().map_or(0, |rental| rental.at_once(&array.command));
-            let duration = DurationEstimate::of(
-                &earlier,
-                &array.command,
-                placement.at_once.saturating_add(rented),
-            );
+            let mut at_once = placement.at_once.saturating_add(rented);
+            if array.command.max_running > 0 {
+                at_once = at_once.min(array.command.max_running.into());
+            }
+            let duration = DurationEstimate::of(&earlier, &array.command, at_once);
             forecasts.push(ArrayForecast { array, placement, rental, duration });
         }
         Ok(forecasts)

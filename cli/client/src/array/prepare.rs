@@ -8,6 +8,7 @@ use super::{
     requirements::Requirements,
     schedule,
     spec::{ArraySpec, RentalSpec, ResourceVariant},
+    throttle::{self, Throttle},
     verified,
 };
 use crate::encryption::TrustedOwner;
@@ -260,7 +261,9 @@ pub(super) fn assemble(
         lines = Some((sha256(&[&text]).to_vec(), count));
         artifacts.push(text);
     }
-    let wanted = spec.indices.as_deref().map(indices::read).transpose()?;
+    let Throttle { max_running, per_machine } = Throttle::of(spec)?;
+    let wanted =
+        spec.indices.as_deref().map(|list| indices::read(throttle::split(list).0)).transpose()?;
     // The input needs one line per task, or enough lines to reach the highest index.
     let needed = wanted
         .as_ref()
@@ -365,7 +368,8 @@ pub(super) fn assemble(
             .iter()
             .map(|variant| variant_to_wire(variant, spec.disk_gib))
             .collect::<Result<_>>()?,
-        per_machine: spec.per_machine,
+        per_machine,
+        max_running,
         within_s: u32::try_from(spec.within).unwrap_or(u32::MAX),
         crashes_max: spec.crash_limit,
         gang: spec.gang,

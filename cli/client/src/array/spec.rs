@@ -163,6 +163,9 @@ pub struct ArraySpec {
     /// as fit.
     #[serde(default)]
     pub per_machine: u32,
+    /// The maximum number of tasks that run at once on all machines. The default, 0, sets no limit.
+    #[serde(default)]
+    pub max_running: u32,
     /// Whether all tasks start together or not at all (gang scheduling).
     #[serde(default)]
     pub gang: bool,

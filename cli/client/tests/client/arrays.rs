@@ -255,3 +255,53 @@ fn a_private_job_is_not_sent_to_a_cluster_that_would_publish_it() {
     );
     assert_eq!((cluster.commands().len(), cluster.uploads()), (0, 0));
 }
+
+/// Describes a job with `--indices LIST --max-running LIMIT`.
+fn throttled(list: &str, max_running: u32) -> ArraySpec {
+    ArraySpec { indices: Some(list.to_owned()), max_running, ..ArraySpec::new(["true"]) }
+}
+
+#[test]
+fn running_tasks_are_limited_by_the_option_or_by_the_suffix_of_the_indices() {
+    for (list, limit, per_machine, expected) in [
+        ("0-15", 0, 9, (16, 0, 9)),
+        ("0-15%4", 0, 0, (16, 4, 4)),
+        ("0-15:2, 99 % 4", 4, 3, (9, 4, 3)),
+        ("0-15", 10_000, 20_000, (16, 10_000, 10_000)),
+    ] {
+        let cluster = FakeCluster::with([]);
+        submit(&cluster, &ArraySpec { per_machine, ..throttled(list, limit) }).unwrap();
+        let [Kind::SubmitArray(job)] = &cluster.commands()[..] else { panic!("{list}") };
+        assert_eq!((job.tasks, job.max_running, job.per_machine), expected, "{list}");
+    }
+}
+
+#[test]
+fn a_limit_on_running_tasks_is_divided_among_the_rented_machines() {
+    let spec = ArraySpec { max_running: 5, ..job_with_price(2, "1", "1") };
+    let cluster = FakeCluster::with(unlike_machines());
+    submit(&cluster, &spec).unwrap();
+    let [Kind::SubmitArray(job)] = &cluster.commands()[..] else { panic!("no job was submitted") };
+    assert_eq!((job.max_running, job.per_machine), (5, 3));
+}
+
+#[test]
+fn a_limit_on_running_tasks_that_cannot_work_is_refused() {
+    let (older, rent) =
+        (Market::new([]).rules_version(6).start(), job_with_price(3, "1", "1").rent);
+    for (spec, text) in [
+        (throttled("0-15%0", 0), "from 1 to 10000"),
+        (throttled("0-15%", 0), "from 1 to 10000"),
+        (throttled("0-7%2,8-15%2", 0), "from 1 to 10000"),
+        (throttled("0-15", 10_001), "from 1 to 10000"),
+        (throttled("0-15%4", 5), "different limits"),
+        (ArraySpec { gang: true, indices: None, ..throttled("", 2) }, "a gang runs all"),
+        (ArraySpec { rent, ..throttled("0-15%2", 0) }, "would pay for 3 machines"),
+    ] {
+        let error =
+            spec.prepare(".".as_ref(), older.client.observer()).err().unwrap().message_with_hint();
+        assert!(error.contains(text), "{error}");
+    }
+    let error = submit(&older, &throttled("0-15%4", 0)).unwrap_err().message_with_hint();
+    assert!(error.contains("too old for --max-running") && older.uploads() == 0, "{error}");
+}

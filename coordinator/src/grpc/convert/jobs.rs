@@ -11,7 +11,7 @@ use matrixai_state::{
     arrays::{ArrayRow, RerunRow},
     drilling::UnitState,
     ids::{AccountId, JobId, MachineId},
-    jobs::{ExternalVerifier, JobRow, Member, RoundRow, RoundShare},
+    jobs::{ExternalVerifier, JobRow, JobState, Member, RoundRow, RoundShare},
     market::OrderTerms,
     power::SpeedRow,
     steps::{ShareCheck, StepSummary},
@@ -127,10 +127,14 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
         state: row.state.as_str().to_owned(),
-        reason: cut
-            .filter(|_| row.reason.is_empty())
-            .map_or(&row.reason, |cut| &cut.reason)
-            .clone(),
+        reason: match row.state {
+            JobState::Training | JobState::Verifying if state.are_trainings_stalled() => {
+                "It waits for space, because the coordinators' artifact stores are full.".to_owned()
+            }
+            _ => {
+                cut.filter(|_| row.reason.is_empty()).map_or(&row.reason, |cut| &cut.reason).clone()
+            }
+        },
         closed: row.closed.map(|reason| reason.as_str().to_owned()).unwrap_or_default(),
         fault: row.closed.map(|reason| reason.fault().as_str().to_owned()).unwrap_or_default(),
         submitted_ms: row.submitted_ms,

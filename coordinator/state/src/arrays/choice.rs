@@ -8,12 +8,17 @@ use super::{
     gang::{self, GangPlacement},
     matching::{self, Matcher},
     run_queue::{self, QUEUE_SCANNED_MAX},
+    throttle,
 };
 use crate::{
     ids::{JobId, MachineId},
     rows::arrays::ArrayRow,
     state::State,
 };
+
+/// The maximum number of an account's jobs that a machine scans, including those at their limit of
+/// running tasks.
+const THROTTLED_SCANNED_MAX: usize = 1_024;
 
 /// The next action of an idle machine.
 #[derive(Debug)]
@@ -39,8 +44,10 @@ pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
             .arrays
             .run_queue
             .range(run_queue::keys_of(user))
-            .take(QUEUE_SCANNED_MAX)
-            .map(|((.., job), ())| *job);
+            .take(THROTTLED_SCANNED_MAX)
+            .map(|((.., job), ())| *job)
+            .filter(|job| throttle::admits(state, *job, machine))
+            .take(QUEUE_SCANNED_MAX);
         for row in
             turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job))
         {

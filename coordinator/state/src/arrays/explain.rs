@@ -1,6 +1,6 @@
 //! Explains to users the status of an array job's tasks and the machines on which they could run.
 
-use super::{lending, matching, outages, parallel_leases, tenancy};
+use super::{lending, matching, outages, parallel_leases, tenancy, throttle};
 use crate::{
     ids::{JobId, MachineId},
     rows::arrays::{ArrayRow, TaskRequirements},
@@ -120,7 +120,7 @@ impl State {
 /// Describes the jobs that occupy the machines that this job is waiting for, and when the first
 /// machine should be free. Returns an empty string if there are none.
 fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
-    if row.waiting == 0 || !row.may_run() {
+    if row.waiting == 0 || !row.may_run() || throttle::headroom(state, row.id) == 0 {
         return String::new();
     }
     let mut jobs: BTreeMap<JobId, u32> = BTreeMap::new();

@@ -13,6 +13,7 @@ use super::{
     lease::{self, LeaseStart},
     matching::concurrency,
     run_queue, sharing, stealing,
+    throttle::{self, Allowance},
 };
 use crate::{
     context::Context,
@@ -94,8 +95,12 @@ pub(super) fn take(
     let ((_, first), waiting) = first_run.map(|(key, count)| (*key, *count))?;
     let member = state.arrays.members.get(&(job, machine)).copied().unwrap_or_default();
     let others_wait = sharing::others_wait(state, machine, state.arrays.rows.get(&job)?.owner);
+    let allowed = match throttle::allowance(state, job, machine) {
+        Allowance::Unlimited => u32::MAX,
+        Allowance::Chunks(chunks) => chunks,
+    };
     let row = state.arrays.rows.get_mut(&job)?;
-    let limit = limit.div_ceil(row.spec.chunks().block_tasks.max(1));
+    let limit = limit.div_ceil(row.spec.chunks().block_tasks.max(1)).min(allowed);
     let count = lease_size(row, &member, start.concurrency, others_wait).min(waiting).min(limit);
     row.waiting = row.waiting.saturating_sub(count);
     let end = first.saturating_add(count);

@@ -4,7 +4,7 @@
 use super::{
     lending,
     matching::{MachineRanking, fits},
-    preemption, sharing,
+    preemption, sharing, throttle,
 };
 use crate::{
     context::Context,
@@ -31,12 +31,17 @@ pub(crate) struct Candidates {
     pub(crate) until_leased: bool,
     /// Whether the list of candidate machines may have been truncated.
     truncated: bool,
+    /// The number of leases that the job had been granted before this offer.
+    attempts: u32,
 }
 
 /// Returns a bounded number of machines to offer a job to: idle machines first, then those with
 /// spare capacity. Returns `None` if the job may not run.
 pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     let row = state.arrays.rows.get(&job).filter(|row| row.may_run())?;
+    if throttle::headroom(state, job) == 0 {
+        return None;
+    }
     let keys_of = |host: AccountId| -> RangeInclusive<(AccountId, MachineId)> {
         (host, MachineId([0; 20]))..=(host, MachineId([0xff; 20]))
     };
@@ -49,6 +54,7 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
             machines: idle.take(GANG_OFFERED_MAX).collect(),
             until_leased: true,
             truncated: false,
+            attempts: row.attempts,
         });
     }
     let with_spare = lending::lenders(state, row.owner)
@@ -65,18 +71,23 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
         }
     };
     let more = machines.len() == OFFERED_MAX;
-    Some(Candidates { machines, until_leased: false, truncated: more })
+    let until_leased = row.waiting > 0 && throttle::limit(state, job).is_some();
+    Some(Candidates { machines, until_leased, truncated: more, attempts: row.attempts })
 }
 
-/// Returns whether an array job has chunks of tasks that are not leased to any machine.
+/// Returns whether an array job has chunks of tasks that are not leased to any machine, and may lease them.
 pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
     state.arrays.rows.get(&job).is_some_and(|row| row.waiting > 0)
+        && throttle::headroom(state, job) > 0
 }
 
 /// Follows up on offering a job. Chunks that are still pending are offered to more machines, or
 /// other jobs are made to yield capacity.
 pub(crate) fn after_offer(state: &mut State, ctx: &mut Context, job: JobId, offered: &Candidates) {
-    if offered.truncated && has_pending(state, job) {
+    // What a job's limit leaves may be less than a chunk, which further machines cannot take either.
+    let is_blocked = throttle::limit(state, job).is_some()
+        && state.arrays.rows.get(&job).is_some_and(|row| row.attempts == offered.attempts);
+    if offered.truncated && !is_blocked && has_pending(state, job) {
         // The job is offered to more machines when the next log entry is applied.
         state.timers.set(ctx.now_ms, Timer::Job(job));
     } else {

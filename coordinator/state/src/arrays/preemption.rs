@@ -8,7 +8,7 @@
 //! their priority. Borrowed machines, and the owner's jobs of equal or higher priority, are never
 //! preempted.
 
-use super::{grace, lending, matching, parallel_leases};
+use super::{grace, lending, matching, parallel_leases, throttle};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
@@ -38,8 +38,8 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
         parallel_leases::is_queued(state, lease.machine, (job, *attempt))
     });
     let queued: u64 = queued.map(|(attempt, _)| state.array_remaining_tasks(job, attempt)).sum();
-    let mut wanted =
-        u64::from(blocks.block_tasks).saturating_mul(row.waiting.into()).saturating_add(queued);
+    let pending = u64::from(blocks.block_tasks).saturating_mul(row.waiting.into());
+    let mut wanted = pending.saturating_add(queued).min(throttle::headroom(state, job));
     let (mut soon, mut victims) = (false, Vec::new());
     for machine in lending::own_machines(state, owner).take(SCANNED_MAX) {
         if wanted == 0 {
@@ -53,7 +53,10 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
         let victim = leases.find(yields);
         // Idle machines count only for a gang, which waits until its other machines are free as
         // well.
-        if victim.is_none() && !(idle && gang) || !matching::fits(state, machine, job) {
+        if victim.is_none() && !(idle && gang)
+            || !matching::fits(state, machine, job)
+            || !throttle::admits(state, job, machine)
+        {
             continue;
         }
         let fitting_tasks =

@@ -9,7 +9,7 @@ use super::{
     outages,
     parallel_leases::{self, SHORT_MS},
     preemption::SOON_MS,
-    stealing,
+    stealing, throttle,
 };
 use crate::{
     context::Context,
@@ -66,6 +66,10 @@ pub(crate) fn assign_additional(
         // Do not queue a second lease of the same job, because other machines would lack those
         // tasks near the end of the job.
         if queued > 0 && row.additional.iter().chain([&current]).any(|(of, _)| *of == job) {
+            return;
+        }
+        // Tasks that wait behind another job would use up a limit without running.
+        if fitting_tasks == 0 && current.0 != job && throttle::limit(state, job).is_some() {
             return;
         }
         let start = match fitting_tasks {

@@ -152,6 +152,7 @@ pub(crate) fn chunks_done(
         close_if_done(state, ctx, job);
     }
     dependents.into_iter().for_each(|dependent| ctx.schedule_array(dependent));
+    super::throttle::on_reported(state, ctx, job);
     Outcome::DONE
 }
 

@@ -5,7 +5,7 @@
 //! owner has put the schedule on hold. Occurrences that are missed while the cluster is down result
 //! in a single run.
 
-use super::{authorisations, checkpoints, gang_networks, outages, submit};
+use super::{authorisations, checkpoints, gang_networks, outages, submit, throttle};
 use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
@@ -139,6 +139,7 @@ fn submit_next(
     encryption::inherit(state, template, id);
     volumes::mount(state, id, mounts, false);
     outages::configure(state, id, away_s);
+    throttle::configure(state, id, throttle::limit(state, template).unwrap_or(0));
     gang_networks::configure(state, id, network);
     Ok(id)
 }

@@ -2,7 +2,9 @@
 //! machines return the chunks that they have not started. While several accounts want a machine,
 //! each gets it for a short time slice.
 
-use super::{lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing};
+use super::{
+    lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing, throttle,
+};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
@@ -45,7 +47,8 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
     if !outranks_others && !shares {
         return;
     }
-    let mut wanted = u64::from(row.spec.chunks().block_tasks).saturating_mul(row.waiting.into());
+    let pending = u64::from(row.spec.chunks().block_tasks).saturating_mul(row.waiting.into());
+    let mut wanted = pending.min(throttle::headroom(state, job));
     let mut asked = Vec::new();
     for machine in lending::usable_machines(state, owner).take(SCANNED_MAX) {
         if wanted == 0 {
@@ -72,7 +75,10 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
             Some((key, state.arrays.leases.get(&key).filter(|lease| is_long(lease))?.first))
         });
         let long: Vec<_> = long.collect();
-        if !long.is_empty() && matching::fits(state, machine, job) {
+        if !long.is_empty()
+            && matching::fits(state, machine, job)
+            && throttle::admits(state, job, machine)
+        {
             wanted = wanted.saturating_sub(matching::concurrency(state, job, machine).into());
             asked.extend(long.into_iter().map(|(lease, first)| (machine, lease, first)));
         }

@@ -12,6 +12,7 @@ use super::{
     lease::{self, LeaseStart},
     matching::{self, concurrency},
     outages, parallel_leases, remaining, returns, run_queue,
+    throttle::{self, Allowance},
 };
 use crate::{
     command::arrays::BlocksReturned,
@@ -65,7 +66,7 @@ pub(super) fn steal_work(
     None
 }
 
-/// Returns the jobs that a machine could run and that have no pending chunks.
+/// Returns the jobs that a machine could run on all its cores, and that have no pending chunks.
 pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
     let Some(seeker) = matching::Matcher::of(state, machine) else { return Vec::new() };
     let tails = matching::users(state, machine)
@@ -75,6 +76,7 @@ pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
         .take(TAILS_SCANNED_MAX)
         .map(|((.., job), ())| *job)
         .filter(|job| seeker.fits(*job))
+        .filter(|job| throttle::allowance(state, *job, machine) == Allowance::Unlimited)
         .collect()
 }
 

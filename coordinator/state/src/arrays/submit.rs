@@ -2,7 +2,7 @@
 
 use super::{
     checkpoints, gang_networks, job_dependencies, outages, renting, reruns, run_queue, schedule,
-    task_dependencies, trials, verification,
+    task_dependencies, throttle, trials, verification,
 };
 use crate::custody::encryption;
 use crate::storage::volumes;
@@ -67,6 +67,7 @@ pub(crate) fn submit(
         interactive,
         verification: terms,
         verifier_query,
+        max_running,
         ..
     } = cmd;
     if !is_valid_name(&name) {
@@ -105,6 +106,9 @@ pub(crate) fn submit(
     let bad = |reason| Refusal::BadArray(Detail::new(reason)).into();
     if away_s > OFFLINE_S_MAX {
         return bad("a job waits at most a day (86,400 s) for an unreachable machine");
+    }
+    if let Err(reason) = throttle::validate(max_running, &spec, &program.work) {
+        return bad(reason);
     }
     if after_ending != DependencyCondition::Completed && (before.is_empty() || !files_of.is_empty())
     {
@@ -263,6 +267,7 @@ pub(crate) fn submit(
         encryption::open(state, id, keys);
         volumes::mount(state, id, mounts, is_template);
         outages::configure(state, id, away_s);
+        throttle::configure(state, id, max_running);
         gang_networks::configure(state, id, network);
         if interactive {
             super::interactive::configure(state, id, rents);

@@ -76,6 +76,8 @@ subsystem! {
         /// The time that unreachable machines keep a job's tasks, in seconds, where it is not the
         /// default.
         pub(super) away: Table<JobId, u32, 64> = "array_away",
+        /// The maximum number of tasks that run at once, for the jobs that have such a limit.
+        pub(super) throttles: Table<JobId, u32, 64> = "array_throttles",
         /// Leases of unreachable machines, with the ledger time at which each ends, ms.
         pub(super) suspended: Table<(JobId, u32), u64, 64> = "array_suspended",
         /// Rented machines whose workers have announced that they are shutting down.

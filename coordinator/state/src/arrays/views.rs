@@ -272,6 +272,9 @@ impl State {
                 ));
             }
         }
+        if let Some(reason) = super::throttle::describe_wait(self, row.id) {
+            return Some(reason);
+        }
         let eligibility = self.array_eligibility(&row.requirements(), Some(row.id));
         self.obstacle(row, &eligibility).or_else(|| {
             let limited =

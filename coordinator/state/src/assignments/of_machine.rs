@@ -211,15 +211,14 @@ impl State {
             return None;
         }
         let Reduction { round, before, deltas } = self.reduction(job.id, job.round);
-        let task = Task::Reduce { context: assignments::context(job)?, round, before, deltas };
-        // A round is reduced again after a false delta was replaced, so the key includes the newest
-        // attempt.
+        let (context, attempt) =
+            (assignments::context(job)?, self.reduction_attempt(job.id, round));
+        let task = Task::Reduce { context, round, before, deltas, attempt };
+        // A round is reduced again after a false delta was replaced, so the key includes the token.
         let replaces_deltas = job.spec.language().is_some() || self.is_refereed(job.id);
-        let previous_round = job.round.checked_sub(1).filter(|_| replaces_deltas);
-        let newest = previous_round
-            .and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
-        let attempt = newest.map(|attempt| format!("/{attempt}")).unwrap_or_default();
-        let key = format!("reduce/{}/{}{attempt}", job.id, job.round);
+        let suffix =
+            if replaces_deltas && round > 0 { format!("/{attempt}") } else { String::new() };
+        let key = format!("reduce/{}/{round}{suffix}", job.id);
         Some(Assignment { encryption: None, key, deadline_ms: job.due_ms, task })
     }
 

@@ -71,10 +71,13 @@ fn for_verifier(
         return None;
     }
     let task = Task::Show { job: job.id, kept, passing, standby: replay.prover != machine };
+    // A worker gives up an upload that full stores keep refusing, so each new deadline repeats it.
+    let has_stalled = state.have_trainings_stalled_since(job.submitted_ms);
+    let repetition = if has_stalled { format!("/{}", job.due_ms) } else { String::new() };
     Some(Assignment {
         encryption: None,
         key: format!(
-            "show/{}/segment/{}{}",
+            "show/{}/segment/{}{}{repetition}",
             job.id,
             replay.segment,
             rollback_suffix(state, job.id)

@@ -68,6 +68,8 @@ pub struct SubmitArray {
     pub custody: Option<Custody>,
     /// The time that an unreachable machine keeps the job's tasks, in seconds, not yet validated.
     pub away_s: u32,
+    /// The maximum number of tasks that run at once, or 0 for no limit, not yet validated.
+    pub max_running: u32,
     /// The network of a gang.
     pub network: GangNetwork,
     /// Whether the owner works in the job's only task through streams.

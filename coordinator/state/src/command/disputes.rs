@@ -20,6 +20,8 @@ pub enum DisputeCommand {
     ReportEvidenceSpace {
         /// Whether the coordinator has to refuse evidence.
         is_full: bool,
+        /// Whether it has to refuse the checkpoints of trainings.
+        refuses_checkpoints: bool,
     },
 }
 

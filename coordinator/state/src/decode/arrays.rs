@@ -66,6 +66,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         custody: c.custody.map(TryInto::try_into).transpose()?,
         trust: c.trust.map(super::encryption::trust).transpose()?,
         away_s: c.away_s.unwrap_or(OFFLINE_S_DEFAULT),
+        max_running: c.max_running,
         network: GangNetwork::parse(&c.network)
             .ok_or_else(|| malformed("network must be host, private or empty"))?,
         interactive: c.interactive,

@@ -54,7 +54,8 @@ pub(super) fn judge(c: v1::JudgeDispute) -> Result<Command, Refusal> {
 }
 
 pub(super) fn evidence_space(c: v1::ReportEvidenceSpace) -> Command {
-    Command::Dispute(DisputeCommand::ReportEvidenceSpace { is_full: c.is_full }.into())
+    let v1::ReportEvidenceSpace { is_full, refuses_checkpoints } = c;
+    Command::Dispute(DisputeCommand::ReportEvidenceSpace { is_full, refuses_checkpoints }.into())
 }
 
 pub(super) fn outage_s(c: v1::SetDisputeOutage) -> Result<u32, Refusal> {

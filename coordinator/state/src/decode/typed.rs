@@ -134,6 +134,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::RoundReduced(c) => Command::RoundReduced(RoundReduced {
             job: job(&c.job)?,
             round: c.round,
+            attempt: c.attempt,
             weights: array("weights", &c.weights)?,
             momentum: array("momentum", &c.momentum)?,
             watch_correct: c.watch_correct,

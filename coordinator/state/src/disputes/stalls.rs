@@ -2,6 +2,9 @@
 //!
 //! Nobody can move during a stall, so it counts towards no clock, no dispute window and no final
 //! deadline. All of them measure their time with [`running_ms`].
+//!
+//! Checkpoints cannot use the reserve for evidence, so they are refused much earlier. That stops no
+//! dispute, but a training must not blame its machines for the deadlines that pass meanwhile.
 
 use crate::{
     context::Context,
@@ -19,26 +22,64 @@ impl State {
         self.disputes.full_stores.contains(&node)
     }
 
+    /// Returns whether a coordinator's latest report says that it cannot store checkpoints.
+    pub fn lacks_checkpoint_space(&self, node: NodeId) -> bool {
+        self.disputes.full_checkpoint_stores.get(&node) == Some(&u64::MAX)
+    }
+
+    /// Returns whether too few voters can store checkpoints for an upload to reach a quorum.
+    pub fn are_trainings_stalled(&self) -> bool {
+        self.have_trainings_stalled_since(self.now_ms())
+    }
+
+    /// Returns whether too few voters have been able to store checkpoints ever since this ledger time.
+    pub(crate) fn have_trainings_stalled_since(&self, since_ms: u64) -> bool {
+        let full_until = &self.disputes.full_checkpoint_stores;
+        let has_had_space = |node| full_until.get(&node).is_none_or(|end_ms| *end_ms <= since_ms);
+        !full_until.is_empty()
+            && self.voters().filter(|voter| has_had_space(voter.id)).count() < self.majority()
+    }
+
     /// Returns whether the clocks of disputes and the locks on pay are stopped.
     pub fn are_disputes_stalled(&self) -> bool {
         self.disputes.stalls.iter().next_back().is_some_and(|(_, end_ms)| end_ms.is_none())
     }
 }
 
-/// Records whether a coordinator can store evidence. Refuses a coordinator that is not a voter.
+/// Records whether a coordinator can store evidence and checkpoints. Refuses a coordinator that is not a voter.
 pub(crate) fn report(
     state: &mut State,
     ctx: &mut Context,
     node: NodeId,
     is_full: bool,
+    refuses_checkpoints: bool,
 ) -> Result<Outcome, Refusal> {
     if state.voters().all(|voter| voter.id != node) {
         return Err(Refusal::Forbidden);
     }
+    let were_trainings_stalled = state.are_trainings_stalled();
     if is_full {
         state.disputes.full_stores.insert(node, ());
     } else {
         state.disputes.full_stores.remove(&node);
+    }
+    if refuses_checkpoints != state.lacks_checkpoint_space(node) {
+        let end_ms = if refuses_checkpoints { u64::MAX } else { state.now_ms() };
+        state.disputes.full_checkpoint_stores.insert(node, end_ms);
+    }
+    match (were_trainings_stalled, state.are_trainings_stalled()) {
+        (false, true) => {
+            let text = "Too few coordinators can store checkpoints, so trainings wait for space.";
+            ctx.event("trainings.stalled", [0; 20], text);
+        }
+        (true, false) => {
+            ctx.event(
+                "trainings.resumed",
+                [0; 20],
+                "The coordinators can store checkpoints again.",
+            );
+        }
+        (false, false) | (true, true) => {}
     }
     update(state, ctx);
     Ok(Outcome::DONE)

@@ -9,7 +9,7 @@ use crate::{
     jobs,
     outcome::{Outcome, Refusal},
     rows::{
-        jobs::{JobState, MemberStatus, Stage, TrainLease, Vote},
+        jobs::{JobState, Member, MemberStatus, Stage, Vote},
         time::Timer,
     },
     state::State,
@@ -54,13 +54,13 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
 /// Handles the timeout of a training lease or, if no training lease has this token, of a replay
 /// lease.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
-    let holds = |leases: &[TrainLease]| {
-        leases.iter().any(|lease| lease.attempt == attempt && lease.granted_ms > 0)
+    let holder = |member: &Member| {
+        let lease = member.leases.iter().find(|of| of.attempt == attempt && of.granted_ms > 0)?;
+        Some((member.machine, lease.granted_ms))
     };
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    let late = row.members.iter().find(|member| holds(&member.leases)).map(|member| member.machine);
-    match late {
-        Some(machine) => member_failed(state, ctx, job, machine, "it did not report in time"),
+    match row.members.iter().find_map(holder) {
+        Some(late) => member_late(state, ctx, job, late, "it did not report in time"),
         None => verdicts::on_lease_due(state, ctx, job, attempt),
     }
 }
@@ -70,15 +70,20 @@ pub(super) fn on_reduce_due(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let late: Vec<MachineId> =
         row.active().filter(|member| member.vote.is_none()).map(|member| member.machine).collect();
+    let allowed_ms = jobs::REDUCE_MS_MAX.saturating_add(language::reduction_ms(row));
+    let since_ms = row.due_ms.saturating_sub(allowed_ms);
     if let Some(row) = state.jobs.rows.get_mut(&job) {
-        row.due_ms = ctx
-            .now_ms
-            .saturating_add(jobs::REDUCE_MS_MAX)
-            .saturating_add(language::reduction_ms(row));
+        row.due_ms = ctx.now_ms.saturating_add(allowed_ms);
         state.timers.set(row.due_ms, Timer::Job(job));
     }
     for machine in late {
-        member_failed(state, ctx, job, machine, "it did not report its reduction in time");
+        member_late(
+            state,
+            ctx,
+            job,
+            (machine, since_ms),
+            "it did not report its reduction in time",
+        );
     }
 }
 
@@ -163,6 +168,26 @@ fn reduction_failed(
             Outcome::DONE
         }
     }
+}
+
+/// Handles a member that has missed the deadline of work that began at `since_ms`. That is not its
+/// failure if the coordinators have refused checkpoints meanwhile, so it then only leaves this round.
+fn member_late(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    (machine, since_ms): (MachineId, u64),
+    reason: &str,
+) {
+    if !state.have_trainings_stalled_since(since_ms) {
+        return member_failed(state, ctx, job, machine, reason);
+    }
+    let text = format!(
+        "Machine {machine} could not report in job {job}, because the coordinators' artifact stores were full."
+    );
+    ctx.event("job.store_full", job, text);
+    failures::exclude(state, ctx, job, machine, MemberStatus::Lost);
+    failures::advance(state, ctx, job);
 }
 
 /// Records a member's own failure. The member is excluded from this round, and permanently after

@@ -35,6 +35,15 @@ use matrixai_protocol::{
 /// The hash that precedes the first link in the hash chain of a training job's model checkpoints.
 const NO_LEAF: Hash = [0; 32];
 
+impl State {
+    /// Returns the fencing token of the reduction that produces the model after `round` rounds. It is
+    /// the newest token of the leases under which its deltas were computed, or 0 for the initial model.
+    pub(crate) fn reduction_attempt(&self, job: JobId, round: u32) -> u32 {
+        let tasks = round.checked_sub(1).into_iter().flat_map(|before| self.tasks_of(job, before));
+        tasks.map(|(_, task)| task.attempt).max().unwrap_or(0)
+    }
+}
+
 /// Starts the reduction, in which the job's machines combine their weight updates into the model
 /// after `round` training rounds.
 pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
@@ -57,6 +66,9 @@ pub(crate) fn round_reduced(
     machine: MachineId,
     cmd: &RoundReduced,
 ) -> Outcome {
+    // A late report may be the correct model of deltas that have been replaced since. Its machine
+    // could not defend it in a dispute.
+    let is_current = [0, state.reduction_attempt(cmd.job, cmd.round)].contains(&cmd.attempt);
     let Some(row) = state.jobs.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.member(machine).is_none() {
         return Refusal::NotAMember.into();
@@ -88,8 +100,9 @@ pub(crate) fn round_reduced(
     if row.stage != Stage::Reducing || row.round != cmd.round {
         return Refusal::WrongRound.into();
     }
-    let Some(member) =
-        row.member_mut(machine).filter(|member| member.status == MemberStatus::Active)
+    let Some(member) = row
+        .member_mut(machine)
+        .filter(|member| is_current && member.status == MemberStatus::Active)
     else {
         return Refusal::StaleAttempt.into();
     };

@@ -57,7 +57,9 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     if !is_open(state, job) {
         return;
     }
-    if objections::awaits_absent_defender(state, ctx.now_ms, job) {
+    let has_stalled =
+        state.steps.get(&job).is_some_and(|of| state.have_trainings_stalled_since(of.progress_ms));
+    if has_stalled || objections::awaits_absent_defender(state, ctx.now_ms, job) {
         deadlines::restart(state, ctx.now_ms, job);
     }
     enforce_deadlines(state, ctx, job);

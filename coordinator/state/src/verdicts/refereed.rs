@@ -65,6 +65,12 @@ pub(crate) fn on_verdict(
 
 /// Handles a job that has not been verified in time.
 pub(crate) fn on_deadline(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some(row) = state.jobs.get(&job) else { return };
+    // The members may have been unable to store the inputs of the replays.
+    if state.have_trainings_stalled_since(row.due_ms.saturating_sub(replay_leases::allowed_ms(row)))
+    {
+        return replay_leases::extend_deadline(state, ctx.now_ms, job);
+    }
     if !state.is_refereed(job) && !state.disputes.delay(job) {
         return fail(state, ctx, job);
     }

@@ -10,7 +10,7 @@ use crate::{
     power::speeds,
     rows::{
         agreements::Earning,
-        jobs::JobState,
+        jobs::{JobRow, JobState},
         machines::Lease,
         replays::{ReplayRow, ReplayState},
         time::Timer,
@@ -30,12 +30,16 @@ pub(super) struct Candidate {
     pub(super) price_per_hour: Money,
 }
 
+/// Returns the time within which a job must be verified, in ms.
+pub(super) fn allowed_ms(row: &JobRow) -> u64 {
+    let segments = (row.spec.spot_checks as usize).saturating_add(2);
+    VERIFY_MS_MAX.saturating_add(language::verification_ms(row, segments))
+}
+
 /// Restarts the time within which a job must be verified.
 pub(super) fn extend_deadline(state: &mut State, now_ms: u64, job: JobId) {
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
-    let extra_ms =
-        language::verification_ms(row, (row.spec.spot_checks as usize).saturating_add(2));
-    row.due_ms = now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
+    row.due_ms = now_ms.saturating_add(allowed_ms(row));
     state.timers.set(row.due_ms, Timer::Job(job));
 }
 

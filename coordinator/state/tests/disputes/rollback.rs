@@ -7,6 +7,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_state::{
+    Task,
     closing::CloseReason,
     ids::JobId,
     jobs::{JobState, Member},
@@ -150,4 +151,32 @@ fn verifiers_that_stall_after_the_sample_cannot_void_the_honest_work() {
     assert!(!replayed_rounds(&sim, job, ReplayState::Unchecked).is_empty());
     sim.assert_paid_in_full(job, "m1");
     check_escrow(&sim, job);
+}
+
+#[test]
+fn a_late_reduction_of_the_discarded_rounds_is_refused() {
+    let mut sim = refereed_market(3, 3);
+    let job = start(&mut sim, 2, reports::spec(2, ROUNDS, 0), JobState::Training);
+    // This returns the report that `m1` owes for the model after three rounds.
+    let third_model = |sim: &mut Sim| {
+        let owed = |sim: &Sim| {
+            let mut all = sim.world.state.assignments(sim.world.machine("m1")).into_iter();
+            all.find(|of| matches!(of.task, Task::Reduce { round: 3, .. }))
+        };
+        sim.behaviour("m1").mute_reduce = true;
+        sim.until("the third round is being reduced", |sim| owed(sim).is_some());
+        sim.behaviour("m1").mute_reduce = false;
+        reports::report(&sim.world.state, &sim.workers[0], &owed(sim).unwrap()).unwrap()
+    };
+    run_until_computing(&mut sim, job, 2);
+    sim.behaviour("m2").lie_delta = true;
+    let discarded = third_model(&mut sim);
+    run_until_computing(&mut sim, job, 3);
+    (sim.behaviour("m2").lie_delta, sim.behaviour("m2").lie_reduce) = (false, true);
+    until_rolled_back(&mut sim);
+
+    assert_ne!(third_model(&mut sim), discarded);
+    assert_eq!(outcome_name(sim.send("m1", discarded)), "stale_attempt");
+    assert_eq!(sim.until_closed(job), JobState::Settled);
+    assert_eq!(models(&sim, job), expected_models(2, ROUNDS));
 }

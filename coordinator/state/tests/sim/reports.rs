@@ -50,7 +50,8 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         {
             done.marks = marks(behaviour.lie_delta);
         }
-        (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made)) => {
+        (Task::Reduce { context, round, before, deltas, attempt }, Kind::RoundReduced(made)) => {
+            made.attempt = *attempt;
             made.reading = context.spec.language().map(|_| reading(*round).into());
             let is_false = |(worker, given): &(u32, &Hash)| {
                 let differs = before
@@ -122,7 +123,7 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
         }
         Task::Reduce { .. } if behaviour.mute_reduce => return None,
         Task::Reduce { context, .. } if behaviour.bad_data => failure(context.job, 0, "bad_data"),
-        Task::Reduce { context, round, before, deltas } => {
+        Task::Reduce { context, round, before, deltas, .. } => {
             let (weights, momentum) = reduced(before, deltas);
             round_reduced(context.job, *round, lie(weights, behaviour.lie_reduce), momentum)
         }
@@ -263,7 +264,7 @@ pub fn round_reduced(job: JobId, round: u32, weights: Hash, momentum: Hash) -> K
         watch_correct: 50,
         watch_total: 80,
         cpu_us: 500,
-        reading: None,
+        ..Default::default()
     })
 }
 

@@ -159,3 +159,22 @@ fn majority_replaces_a_lost_aggregator_without_a_rollback() {
     assert_eq!(aggregators, [first, first, next, next, next]);
     assert_eq!((cluster.view().epoch, cluster.view().members), (0, before.members));
 }
+
+#[test]
+fn a_job_misses_no_deadline_while_its_checkpoints_cannot_be_stored() {
+    for fault in [MemberFault::ReportsNoCheckpoints, MemberFault::DeliversNothing] {
+        let mut cluster = start(2, 2, 320);
+        cluster.until_verified(1);
+        let report = |cluster: &mut StepCluster, text: &str| {
+            ["n1", "n2"].into_iter().for_each(|node| cluster.sim.run(node, text));
+        };
+        report(&mut cluster, "evidence_space full=no checkpoints=refused");
+        ["m1", "m2"].into_iter().for_each(|name| cluster.inject(name, fault));
+        (0..900).for_each(|_| cluster.tick());
+        assert!(!cluster.row().state.closed() && cluster.summary().rollbacks == 0);
+        cluster.clear_faults();
+        report(&mut cluster, "evidence_space full=no");
+        cluster.until_closed();
+        cluster.assert_settled(320);
+    }
+}

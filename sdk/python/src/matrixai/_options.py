@@ -62,6 +62,8 @@ class JobOptions(TypedDict, total=False):
     where: str
     prefer: str
     per_machine: int
+    max_running: int
+    """The most tasks that run at once on all machines."""
     no_copies: bool
     budget: Money
     """Rents machines for the job, without asking, and spends at most this."""

@@ -106,6 +106,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             weight: args.number("weight", 0) as u32,
             others: variants(args),
             per_machine: args.number("per_machine", 0) as u32,
+            max_running: args.number("max_running", 0) as u32,
             within_s: args.number("within", 0) as u32,
             crashes_max: args.number("crashes", 0) as u32,
             gang: args.get("gang").is_some(),

@@ -129,6 +129,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         "reduced" => Kind::RoundReduced(v1::RoundReduced {
             job: id("job"),
             round: args.number("round", 0) as u32,
+            attempt: args.number("attempt", 0) as u32,
             weights: named_hash(args.get("weights").unwrap_or("w")).to_vec(),
             momentum: named_hash(args.get("momentum").unwrap_or("m")).to_vec(),
             watch_correct: args.number("right", 5) as u32,

@@ -8,6 +8,7 @@
 //! n1: judge dispute=d finding=narrowed last=yes    # `hearing` defaults to the current hearing
 //! majority: judge dispute=d wrong=defender         # the default finding is "decided"
 //! n1: evidence_space full=yes                      # the coordinator cannot store evidence
+//! n1: evidence_space full=no checkpoints=refused   # it can store evidence, but no checkpoints
 //! game d wrong=challenger                          # the parties move, and a majority judges
 //! see dispute d stage=closed verdict=challenger_lost defender=m1 challenger=m2
 //! ```
@@ -46,6 +47,7 @@ pub(super) fn command(world: &World, signer: &str, verb: &str, args: &Args<'_>) 
         }
         "evidence_space" => Kind::ReportEvidenceSpace(v1::ReportEvidenceSpace {
             is_full: args.required("full") == "yes",
+            refuses_checkpoints: args.get("checkpoints").is_some(),
         }),
         "play" => {
             let round = current().map_or(0, |row| row.rounds.len().saturating_sub(1));
