@@ -18,6 +18,7 @@ use crate::{
         minor, needs,
         person::Person,
         trainings::share,
+        until,
     },
     inference::{INFER, ask, files_below, furnish, swap_model},
     language_models::{add_buyer, buyer},
@@ -307,6 +308,8 @@ fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
     let rejected = market.train_table(1, 0);
     assert_eq!(rejected.closed, "proof_rejected", "{}", rejected.reason);
     market.assert_bisected(&market.assert_lost(1));
+    let cache = market.cluster.home.path().join("worker-1/data/artifacts");
+    until("the verifier has deleted the job's files", || files_below(&cache).is_empty());
 
     // A stage's weights change on its disk while it trains.
     let train = format!("{STAGES} --steps 150");

@@ -41,10 +41,12 @@ pub(crate) async fn list(
 
 /// Follows a dispute in the background until it is closed, unless it is followed already. Its verdict is
 /// logged with its explanation, and so is the end of a game that has continued after its verdict.
+/// `on_closed` is called at the end.
 pub(crate) fn log_verdict(
     coordinators: &Arc<Coordinators>,
     followed: &Arc<Followed>,
     id: [u8; 20],
+    on_closed: impl FnOnce() + Send + 'static,
 ) {
     if !followed.lock().unwrap_or_else(PoisonError::into_inner).insert(id) {
         return;
@@ -70,6 +72,7 @@ pub(crate) fn log_verdict(
                 break;
             }
         }
+        on_closed();
         followed.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
     });
 }

@@ -1,7 +1,7 @@
 //! The resources of tasks: GPUs, memory, cores, temporary files and output files.
 
 use super::{KEY, output_of, own_workers, run, workers_with};
-use crate::harness::{Cluster, needs};
+use crate::harness::{Cluster, needs, until};
 use serde_json::Value;
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
@@ -197,4 +197,27 @@ fn a_job_runs_exactly_as_many_tasks_at_once_as_its_limit_allows() {
     let seen = |task: &Value| task["stdout"].as_str().unwrap().trim().parse::<u32>().unwrap();
     let seen: Vec<u32> = tasks.as_array().unwrap().iter().map(seen).collect();
     assert_eq!((seen.len(), seen.iter().max()), (24, Some(&3)), "{seen:?}");
+}
+
+#[test]
+fn a_held_job_does_not_start_the_tasks_that_its_machine_has_prefetched() {
+    let mut cluster = Cluster::start();
+    workers_with(&mut cluster, 1, 1);
+    let shared = tempfile::tempdir().unwrap();
+    fs::set_permissions(shared.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    let path = shared.path().display();
+    let script = format!("cd {path}; touch {{index}}; until test -e end; do sleep 0.05; done");
+    let job = run(&cluster, &["--tasks", "4"], &["sh", "-c", &script]).unwrap()["job"].clone();
+    let job = job.as_str().unwrap();
+    until("the first task runs", || shared.path().join("0").exists());
+    cluster.run(&["job", "hold", job, "--key", KEY]);
+    until("the prefetched task is returned", || {
+        !cluster.text(&["job", "explain", job]).contains("They start when")
+    });
+    fs::write(shared.path().join("end"), "").unwrap();
+    let id = hex::decode(job).unwrap();
+    let held = cluster.follow(&id, "it waits", |job| job.reason.contains("It is held"));
+    assert!(held.array.unwrap().done == 1 && !shared.path().join("1").exists());
+    cluster.run(&["job", "release", job, "--key", KEY]);
+    assert_eq!(cluster.follow(&id, "it is closed", |job| job.closed_ms > 0).state, "completed");
 }

@@ -156,8 +156,10 @@ fn a_training_that_waits_for_a_full_store_is_paid_when_there_is_space() {
     });
     assert!(refused.count() > 0, "the store is not full");
     let job = trainings.submit(|spec, _| spec.rounds = 2);
-    cluster.wait_for_event("trainings.stalled", &hex::encode([0; 20]));
-    cluster.follow(&job, "it waits for space", |job| job.reason.contains("stores are full"));
+    let waiting = cluster.follow(&job, "it waits for space", |job| job.reason.contains("are full"));
+    // The watcher is told before the first deadline passes.
+    let events = cluster.run(&["job", "events", &hex::encode(waiting.id)]).to_string();
+    assert!(!events.contains("job.store_full"), "{events}");
 
     cluster.configure("");
     cluster.coordinators.iter_mut().for_each(|coordinator| coordinator.kill());

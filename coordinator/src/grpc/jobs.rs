@@ -209,16 +209,21 @@ async fn watch_changes(
     mut views: watch::Receiver<Arc<State>>,
     changes: &mpsc::Sender<Result<Job, Status>>,
 ) {
-    let mut sent: Option<AnyJob> = None;
+    let mut sent: Option<(AnyJob, bool)> = None;
     loop {
         // The job always exists, because jobs are never removed and views only advance.
         let Some(job) = AnyJob::by_id(&state, id) else { return };
-        if sent.as_ref() != Some(&job) {
+        // A training's reason also depends on the space in the stores.
+        let is_stalled = state.are_trainings_stalled();
+        if sent
+            .as_ref()
+            .is_none_or(|(before, was_stalled)| (before, *was_stalled) != (&job, is_stalled))
+        {
             let closed = job.closed();
             if changes.send(Ok(job.to_wire(&state))).await.is_err() || closed {
                 return;
             }
-            sent = Some(job);
+            sent = Some((job, is_stalled));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         // This coordinator's published views may initially be older than the linearizable view that

@@ -272,7 +272,7 @@ impl State {
             Command::BlocksReturned(c) => {
                 arrays::stealing::chunks_returned(self, ctx, machine()?, &c)
             }
-            Command::HoldJob(c) => arrays::job_dependencies::hold(self, ctx, account()?, c),
+            Command::HoldJob(c) => arrays::holds::hold(self, ctx, account()?, c),
             Command::AppendTasks(c) => arrays::append::append(self, ctx, participant()?, &c),
             Command::LendMachines(c) => arrays::lending::lend(self, participant()?, c),
             Command::BorrowMachines(c) => arrays::lending::borrow(self, account()?, c),

@@ -53,6 +53,7 @@ mod gang;
 mod gang_failures;
 mod gang_networks;
 pub(crate) mod grace;
+pub(crate) mod holds;
 mod interactive;
 pub(crate) mod invariants;
 pub(crate) mod job_dependencies;

@@ -21,7 +21,10 @@ pub use crate::rows::replays::{ReplayReport, ReplayRow, ReplayState};
 
 use crate::{
     closing::CloseReason,
-    command::{SegmentReplayed, TaskFailed, TraceOpened},
+    command::{
+        TaskFailed,
+        rounds::{SegmentReplayed, TraceOpened},
+    },
     context::Context,
     disputes::{
         claims, opening,
@@ -340,14 +343,11 @@ fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
         }
         Tally::Refuted => {
             let what = settle::describe(segment, disputed.and_then(|dissent| dissent.model));
-            failures::outvote(
-                state,
-                ctx,
-                job,
-                accused,
-                &format!("its {what} differs from the result of two replays"),
-            );
-            let text = format!("What machine {accused} gave as {what} is not what a replay gives.");
+            if state.jobs.get(&job).is_some_and(|row| !row.is_guilty(accused)) {
+                let reason = format!("its {what} differs from the result of two replays");
+                failures::outvote(state, ctx, job, accused, &reason);
+            }
+            let text = format!("Replays contradict the result of machine {accused} for {what}.");
             settle::reject(state, ctx, key, accused, (CloseReason::ProofRejected, &text));
         }
         Tally::Split => {

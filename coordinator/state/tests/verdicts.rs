@@ -295,11 +295,7 @@ fn lone_member_cannot_forge_a_model() {
     let (sim, job, state) = train(true);
     assert_eq!(state, JobState::Rejected);
     let maker = sim.job(job).members[0].machine;
-    assert!(
-        sim.job(job).reason.contains(&format!("{maker} gave as model")),
-        "{}",
-        sim.job(job).reason
-    );
+    assert!(sim.job(job).reason.contains(&format!("{maker} for model")), "{}", sim.job(job).reason);
     assert_eq!(sim.standing(job, &sim.name_of(maker)), MemberStatus::Guilty);
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 0);
     check_refunded(&sim, job, CloseReason::ProofRejected);

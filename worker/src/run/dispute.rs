@@ -12,7 +12,7 @@ use super::{
 use crate::{agent::Dispute, disputes};
 use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
 use matrixai_referee::{Computer, Inputs, Interruption, Player, TextRules};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The pause before a failed move is tried again. Its inputs may take a while to arrive.
 const RETRY_DELAY: Duration = Duration::from_secs(4);
@@ -20,7 +20,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(4);
 pub(super) async fn run(job: &Job, task: &Dispute) -> Result<(), Failure> {
     let (dispute, round) = (hex::encode(task.id), task.path.len());
     tracing::warn!(dispute, round, "moving in a dispute, which `matrixai dispute show` explains");
-    disputes::log_verdict(&job.env.coordinators, &job.env.followed_disputes, task.id);
+    // An idle player would keep the buyer's private files on this machine.
+    let (players, id) = (Arc::clone(&job.env.players), task.id);
+    disputes::log_verdict(&job.env.coordinators, &job.env.followed_disputes, id, move || {
+        players.forget(id)
+    });
     let played = play(job, task).await;
     if let Some(failure) = played.as_ref().err().filter(|of| !matches!(of, Failure::Stopped)) {
         tracing::warn!(dispute, round, ?failure, "the move has failed, and will be tried again");

@@ -40,6 +40,12 @@ impl IdlePlayers {
         idle.filter(|idle| idle.dispute == dispute).map(|idle| idle.player)
     }
 
+    /// Frees the player of a dispute that is closed.
+    pub(super) fn forget(&self, dispute: [u8; 20]) {
+        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.take_if(|idle| idle.dispute == dispute);
+    }
+
     pub(super) fn keep(
         self: &Arc<Self>,
         dispute: [u8; 20],

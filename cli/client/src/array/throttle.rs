@@ -21,22 +21,21 @@ impl Throttle {
     /// # Errors
     /// Fails if the limit is out of range or ambiguous, or if the job cannot use it.
     pub(super) fn of(spec: &ArraySpec) -> Result<Self> {
-        let out_of_range = || {
-            Error::usage(format!(
-                "the limit on running tasks must be from 1 to {RUNNING_LIMIT_MAX}"
-            ))
-        };
         let max_running = match spec.indices.as_deref().and_then(|list| split(list).1) {
             None => spec.max_running,
-            Some(text) => text.parse().ok().filter(|limit| *limit > 0).ok_or_else(out_of_range)?,
+            Some(text) => text.parse().map_err(|_| {
+                Error::usage(
+                    "a list of indices can end with one limit on running tasks, as in 0-15%4",
+                )
+            })?,
         };
         let rented = spec.rent.as_ref().map_or(0, |rent| rent.machines);
-        if max_running == 0 {
+        if ![0, max_running].contains(&spec.max_running) {
+            Err(Error::usage("the indices and --max-running give different limits: remove one"))
+        } else if max_running == 0 {
             Ok(Self { max_running, per_machine: spec.per_machine })
         } else if max_running > RUNNING_LIMIT_MAX {
-            Err(out_of_range())
-        } else if ![0, max_running].contains(&spec.max_running) {
-            Err(Error::usage("the indices and --max-running give different limits: remove one"))
+            Err(Error::usage(format!("the limit on running tasks is at most {RUNNING_LIMIT_MAX}")))
         } else if spec.gang {
             Err(Error::usage("a gang runs all its tasks at once, so they cannot be limited"))
         } else if rented > max_running && !spec.asks_for_reruns() {
@@ -46,7 +45,7 @@ impl Throttle {
             )))
         } else {
             // The first rented machine could otherwise take the whole limit, and leave the others idle.
-            let share = max_running.div_ceil(rented.max(1));
+            let share = (max_running / rented.max(1)).max(1);
             let per_machine = if spec.per_machine == 0 { share } else { spec.per_machine };
             Ok(Self { max_running, per_machine: per_machine.min(max_running) })
         }

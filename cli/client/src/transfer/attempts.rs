@@ -50,11 +50,12 @@ impl<'a> Attempts<'a> {
     pub(super) async fn failed(&mut self, status: &Status) -> Result<()> {
         self.failures += 1;
         if self.failures >= FAILURES_MAX {
-            let reason = format!(
-                "the {} was interrupted {FAILURES_MAX} times (last error: {})",
-                self.what,
-                status.message()
-            );
+            let (what, last) = (&self.what, status.message());
+            let reason = if status.code() == tonic::Code::ResourceExhausted {
+                format!("the {what} was refused: {last}")
+            } else {
+                format!("the {what} was interrupted {FAILURES_MAX} times (last error: {last})")
+            };
             return Err(Error::new(ErrorKind::Unreachable, reason));
         }
         tokio::time::sleep(PAUSE).await;

@@ -264,7 +264,7 @@ fn throttled(list: &str, max_running: u32) -> ArraySpec {
 #[test]
 fn running_tasks_are_limited_by_the_option_or_by_the_suffix_of_the_indices() {
     for (list, limit, per_machine, expected) in [
-        ("0-15", 0, 9, (16, 0, 9)),
+        ("0-15%0", 0, 9, (16, 0, 9)),
         ("0-15%4", 0, 0, (16, 4, 4)),
         ("0-15:2, 99 % 4", 4, 3, (9, 4, 3)),
         ("0-15", 10_000, 20_000, (16, 10_000, 10_000)),
@@ -282,7 +282,7 @@ fn a_limit_on_running_tasks_is_divided_among_the_rented_machines() {
     let cluster = FakeCluster::with(unlike_machines());
     submit(&cluster, &spec).unwrap();
     let [Kind::SubmitArray(job)] = &cluster.commands()[..] else { panic!("no job was submitted") };
-    assert_eq!((job.max_running, job.per_machine), (5, 3));
+    assert_eq!((job.max_running, job.per_machine), (5, 2));
 }
 
 #[test]
@@ -290,10 +290,10 @@ fn a_limit_on_running_tasks_that_cannot_work_is_refused() {
     let (older, rent) =
         (Market::new([]).rules_version(6).start(), job_with_price(3, "1", "1").rent);
     for (spec, text) in [
-        (throttled("0-15%0", 0), "from 1 to 10000"),
-        (throttled("0-15%", 0), "from 1 to 10000"),
-        (throttled("0-7%2,8-15%2", 0), "from 1 to 10000"),
-        (throttled("0-15", 10_001), "from 1 to 10000"),
+        (throttled("0-15%", 0), "as in 0-15%4"),
+        (throttled("0-7%2,8-15%2", 0), "as in 0-15%4"),
+        (throttled("0-15", 10_001), "at most 10000"),
+        (throttled("0-15%0", 5), "different limits"),
         (throttled("0-15%4", 5), "different limits"),
         (ArraySpec { gang: true, indices: None, ..throttled("", 2) }, "a gang runs all"),
         (ArraySpec { rent, ..throttled("0-15%2", 0) }, "would pay for 3 machines"),

@@ -193,6 +193,10 @@ fn explanation(state: &State, row: &DisputeRow, subject: &str) -> Vec<String> {
             .push(format!("The parties first differ in {}.", steps.join(", and within that in ")));
     }
     if let Some((finding, judges)) = findings().find(|(of, _)| of.kind != FindingKind::Narrowed) {
+        // The signed text is about the game, and would seem to contradict the objection.
+        if finding.text.starts_with("Both parties computed") {
+            sentences.push("The parties then repeated the work.".to_owned());
+        }
         let judges: Vec<String> = judges.iter().map(|node| node.0.to_string()).collect();
         let signers = if judges.len() == 1 { "coordinator" } else { "coordinators" };
         sentences.push(format!(

@@ -1,12 +1,12 @@
-//! Dependencies between array jobs, and jobs that their owner has put on hold.
+//! Dependencies between array jobs.
 
-use super::{close, lending, run_queue, task_dependencies};
+use super::{close, run_queue, task_dependencies};
 use crate::{
     closing::CloseReason,
-    command::arrays::{DependencyCondition, HoldJob},
+    command::arrays::DependencyCondition,
     context::Context,
     ids::{AccountId, JobId},
-    outcome::{Detail, Outcome, Refusal},
+    outcome::{Detail, Refusal},
     rows::{
         arrays::{AFTER_MAX, ArrayState},
         time::Timer,
@@ -130,32 +130,6 @@ fn update_task_count(state: &mut State, job: JobId, dependent: JobId) {
     {
         program.files_of.iter_mut().filter(|of| stale(of)).for_each(|of| of.tasks = tasks);
     }
-}
-
-/// Puts an array job on hold or releases it, at its owner's request.
-pub(crate) fn hold(
-    state: &mut State,
-    ctx: &mut Context,
-    owner: AccountId,
-    cmd: HoldJob,
-) -> Outcome {
-    let Some(row) = state.arrays.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
-    if row.owner != owner {
-        return Refusal::NotYourJob.into();
-    }
-    if row.state.closed() {
-        return Refusal::JobClosed.into();
-    }
-    row.held = cmd.held;
-    let gang = row.spec.gang;
-    run_queue::reindex(state, cmd.job);
-    if gang {
-        // Machines may have been kept idle for this job if it is a gang, whose tasks must all start
-        // together.
-        lending::wake_machines(state, owner);
-    }
-    ctx.schedule_array(cmd.job);
-    Outcome::DONE
 }
 
 /// Returns whether `job` is among `dependencies`, or one of them waits for it. Only a bounded number

@@ -9,14 +9,15 @@ use crate::{
     command::{
         AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
         Command, CreateAccount, EnrolMachine, FailureReason, FaucetDraw, HoldFunds, MachineLost,
-        MachineOnline, MeasureNetwork, PostHold, Propose, RestMachine, RevokeMachine, RoundReduced,
-        SegmentReplayed, TaskDone, TaskFailed, TraceOpened, Transfer, VoidHold, WithdrawProposal,
+        MachineOnline, MeasureNetwork, PostHold, Propose, RestMachine, RevokeMachine, TaskFailed,
+        Transfer, VoidHold, WithdrawProposal,
         drilling::{CommitUnit, PublishCampaign, ReportFinding, RevealUnit, ShowRows},
         keys::{RecoverAccount, RotateKey, SetPayout},
         market::{
             AgreementStarted, CancelOrder, EndAgreement, MakeOffer, RenewAgreement, ReportFetching,
             SubmitTraining, WithdrawOffer,
         },
+        rounds::{RoundReduced, SegmentReplayed, TaskDone, TraceOpened},
     },
     genesis::{self, NODES_MAX},
     ids::{

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     closing::CloseReason,
-    command::RoundReduced,
+    command::rounds::RoundReduced,
     context::Context,
     disputes::{
         claims, opening,

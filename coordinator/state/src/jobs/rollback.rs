@@ -71,7 +71,8 @@ pub(crate) fn roll_back(state: &mut State, ctx: &mut Context, job: JobId, round:
     let reason = std::mem::take(&mut row.reason);
     let checked_ms = row.members.iter().map(|member| member.trained_ms).collect();
     row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
-    let text = format!("{reason} Job {job} returns to its model after {round} rounds.");
+    let next = round.saturating_add(1);
+    let text = format!("{reason} Job {job} returns to the start of round {next}.");
     ctx.event("job.rolled_back", job, text);
     state.jobs.rollbacks.insert(job, RollbackRow { rounds, reason, checked_ms });
     rounds::open(state, ctx, job, round);

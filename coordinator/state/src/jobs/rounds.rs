@@ -3,7 +3,7 @@
 
 use super::{failures, language, reduce};
 use crate::{
-    command::TaskDone,
+    command::rounds::TaskDone,
     context::Context,
     effect::Cause,
     ids::{JobId, MachineId},

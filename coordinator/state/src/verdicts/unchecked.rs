@@ -58,7 +58,7 @@ fn give_up_suspect(state: &mut State, ctx: &mut Context, key @ (job, segment): (
         return leave(state, ctx, key);
     };
     let what = settle::describe(segment, model);
-    let text = format!("A replay contradicts what machine {accused} gave as {what}.");
+    let text = format!("A replay contradicts the result of machine {accused} for {what}.");
     settle::reject(state, ctx, key, accused, (CloseReason::ProofRejected, &text));
 }
 

@@ -180,3 +180,25 @@ fn a_late_reduction_of_the_discarded_rounds_is_refused() {
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(models(&sim, job), expected_models(2, ROUNDS));
 }
+
+#[test]
+fn a_training_is_rolled_back_again_after_a_second_conviction() {
+    let mut sim = refereed_market(4, 4);
+    let job = start(&mut sim, 3, reports::spec(3, ROUNDS, 0), JobState::Training);
+    for (count, (liar, false_round)) in (1..).zip([("m2", 1), ("m3", 2)]) {
+        run_until_computing(&mut sim, job, false_round);
+        sim.behaviour(liar).lie_delta = true;
+        run_until_computing(&mut sim, job, false_round + 1);
+        (sim.behaviour(liar).lie_delta, sim.behaviour(liar).lie_reduce) = (false, true);
+        sim.until("the job is rolled back", |sim| sim.count("job.rolled_back") == count);
+    }
+    assert_eq!(sim.until_closed(job), JobState::Settled);
+    assert_eq!(sim.world.state.rollback_rounds(job), [1, 2]);
+    assert_eq!(
+        (sim.convicted(), models(&sim, job)),
+        (vec!["m2", "m3"], expected_models(3, ROUNDS))
+    );
+    sim.assert_paid_in_full(job, "m1");
+    check_chain(&sim, job);
+    check_escrow(&sim, job);
+}
