@@ -4,10 +4,12 @@
     python3 bench/memory.py peak MATRIXAI MODEL [OPTION...]
     python3 bench/memory.py limited MATRIXAI MODEL
     python3 bench/memory.py plan MATRIXAI GGUF
+    python3 bench/memory.py pairs MATRIXAI MODEL
 
 `peak` takes one LoRA step of 4,096 tokens with `train --here` and the given options, and compares the peak resident memory, which
 includes the mapped weights, with the planner's estimate. `limited` trains on two workers, of which one is in a control group of 4 GiB
 without swap, and needs root. `plan` serves a file from a mock of the Hugging Face Hub, and counts what `train --plan` downloads.
+`pairs` takes one step of DPO and one of GRPO on a generated file of 400 MB in the layout of UltraFeedback Binarized.
 bench/peers/random_gguf.py writes suitable models. The last line of output is a JSON object.
 """
 
@@ -29,6 +31,7 @@ from typing import Any
 from language import SlowCluster
 
 TOKENS, GIB, LIMIT_BYTES = 4096, 1 << 30, 4 << 30
+PAIRS_BYTES = 400_000_000
 
 
 def write_ids(work: pathlib.Path, count: int) -> pathlib.Path:
@@ -125,12 +128,38 @@ def plan(work: pathlib.Path, program: str, gguf_file: str) -> dict[str, Any]:
             "planned_gib": round(result["memory_bytes"] / GIB, 2)}
 
 
+def write_pairs(path: pathlib.Path) -> None:
+    """Writes preference pairs of random words until the file has PAIRS_BYTES. Each row also has an answer for GRPO."""
+    generator, words = random.Random(1), pathlib.Path("/usr/share/common-licenses/GPL-3").read_text().split()
+    with path.open("w") as file:
+        while file.tell() < PAIRS_BYTES:
+            prompt, *answers = (" ".join(generator.choices(words, k=generator.randrange(20, 2 * mean))) for mean in (100, 250, 250))
+            chosen, rejected = ([{"role": "user", "content": prompt}, {"role": "assistant", "content": text}] for text in answers)
+            print(json.dumps({"prompt": prompt, "chosen": chosen, "rejected": rejected, "messages": chosen, "solution": "4"}), file=file)
+
+
+def pairs(work: pathlib.Path, program: str, model: str) -> dict[str, Any]:
+    write_pairs(work / "pairs.jsonl")
+    figures: dict[str, float] = {}
+    for objective, options in [("dpo", ""), ("grpo", "--reward number --max-tokens 4")]:
+        line = f"train --here --model {model} --data pairs.jsonl --objective {objective} {options} --out {objective}"
+        # Evaluating the default validation set would take much longer than reading the data.
+        line += " --batch 1 --steps 1 --validation-fraction 0.0001"
+        began = time.monotonic()
+        training = subprocess.Popen([os.path.abspath(program), *line.split()], cwd=work, stdout=sys.stderr)
+        _, status, usage = os.wait4(training.pid, 0)
+        if status:
+            sys.exit(f"The training with {objective} has failed.")
+        figures |= {f"{objective}_s": round(time.monotonic() - began), f"{objective}_peak_gib": round(usage.ru_maxrss * 1024 / GIB, 2)}
+    return figures
+
+
 def main() -> None:
     mode, *arguments = sys.argv[1:] or [""]
-    if mode not in ("peak", "limited", "plan") or len(arguments) < 2 or (mode != "peak" and len(arguments) > 2):
+    if mode not in ("peak", "limited", "plan", "pairs") or len(arguments) < 2 or (mode != "peak" and len(arguments) > 2):
         sys.exit(__doc__)
     with tempfile.TemporaryDirectory() as work:
-        measure = peak if mode == "peak" else limited if mode == "limited" else plan
+        measure = peak if mode == "peak" else {"limited": limited, "plan": plan, "pairs": pairs}[mode]
         print(json.dumps(measure(pathlib.Path(work), *arguments)))
 
 

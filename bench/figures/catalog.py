@@ -4,6 +4,7 @@ To add a figure, define it here and record its benchmark. A new program needs no
 """
 
 import re
+from operator import itemgetter
 
 from .model import Benchmark, Figure, Output, span
 
@@ -254,6 +255,9 @@ BENCHMARKS = [
     Benchmark("grpo-speed", "dpo-and-grpo", "python3 bench/peers/post_training.py speed $MATRIXAI", (*TRAINING, "compute/inference"), [
         Figure("f32", "Speed of GRPO in f32 relative to trl", lambda o: o.number(r"^MatrixAI in f32: \S+ s, # times"), digits=1, at_least=3),
     ]),
+    Benchmark("large-pairs", "dpo-and-grpo", f"python3 bench/memory.py pairs $MATRIXAI {SMOLLM2}", ("cli/texts", "cli/client"), [
+        Figure(name, f"Peak memory of {name.upper()} with 400 MB of data", itemgetter(f"{name}_peak_gib"), "GiB", 2) for name in ("dpo", "grpo")
+    ]),
     Benchmark("number-reward", "dpo-and-grpo", "python3 bench/peers/number_reward.py $MATH500", ("compute/rewards",), [
         Figure("disagreement", "Disagreement of the reward `number` with math-verify", lambda o: o["number"]["disagreement_percent"], "%", 1, at_most=1,
                note=lambda o: f"of {o['number']['accepted']} prompts"),
@@ -288,6 +292,10 @@ BENCHMARKS = [
         Figure("restart", "Time from `kill -9` to the next answer", lambda o: span(o.where(case="kills")["seconds"]), "s", 1, at_most=10),
         Figure("fairness", "A key's median latency beside 64 other requests, relative to idle",
                lambda o: span(o[load]["median_ratio"] for load in ("generating", "reading")), digits=2, at_most=3),
+    ]),
+    Benchmark("agents", "the-gateway", "env MATRIXAI_BIN=$MATRIXAI .ci/agents", ("cli/server", "cli/texts", "compute/inference"), [
+        Figure("codex", "Cached share of Codex CLI's second prompt", lambda o: o.number(r"^Codex CLI: .*\(# %\)"), "%", 1, at_least=90),
+        Figure("claude", "Cached share of Claude Code's second prompt", lambda o: o.number(r"^Claude Code: .*\(# %\)"), "%", 1, at_least=90),
     ]),
 
     Benchmark("gemm", "kernels", "bench/peers/gemm.sh $MATRIXAI 3", ("kernels",), [
