@@ -100,7 +100,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     junk.write_text("no archive")
     options: dict[str, Any] = {
         **dict.fromkeys(["public", "internet", "no_folder", "no_copies"], True),
-        **dict.fromkeys(["cores", "gpus", "disk_gib", "per_machine", "max_running", "rent", "retries", "priority", "price"], 1),
+        **dict.fromkeys(["cores", "gpus", "disk_gib", "per_machine", "rent", "retries", "priority", "price"], 1),
         **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], timedelta(minutes=2)),
         **dict.fromkeys(["after", "files_of"], (cluster.submit(["true"]).id,)),
         "name": "all",
@@ -122,7 +122,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     verified: dict[str, Any] = {"wasm": junk, "seed": 1, "fuel": 9, "verify": 0.5, "tolerance": 1e-6}
     verified |= {"verifiers": "true", "require_check": True}
     stored: dict[str, Any] = {"volumes": ["a:/data", "b:/data"], "upload_to": "s3://lab/out", "url_lifetime": "1h"}
-    assert {*options, *either[0], *either[1], *verified, *stored, "trust"} == set(matrixai.JobOptions.__annotations__)
+    assert {*options, *either[0], *either[1], *verified, *stored, "trust", "max_running"} == set(matrixai.JobOptions.__annotations__)
     for owners, reason in [([], "at least one owner"), (["self", "nobody"], "is neither `self`")]:
         with pytest.raises(matrixai.UsageError, match=reason):
             cluster.submit(["true"], trust=owners)
@@ -130,6 +130,8 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
         cluster.submit(**verified)
     with pytest.raises(matrixai.UsageError, match="inside another, or at the same path"):
         cluster.submit(["true"], **stored)
+    with pytest.raises(matrixai.UsageError, match="a gang runs all its tasks at once"):
+        cluster.submit(["true"], gang=True, max_running=1)
     for more in either:
         with pytest.raises(matrixai.MatrixAIError) as caught:
             cluster.submit(["true"], gang=True, **options, **more)
