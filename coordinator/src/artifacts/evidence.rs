@@ -46,7 +46,7 @@ pub(crate) struct EvidenceReserve {
     admitted: Mutex<Admitted>,
     /// The latest time at which evidence found no space.
     pub(super) refused_evidence: LatestRefusal,
-    /// The same for an upload by a member of a training.
+    /// The latest time at which a training's checkpoint found no space.
     pub(crate) refused_checkpoint: LatestRefusal,
 }
 

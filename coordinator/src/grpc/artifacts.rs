@@ -204,8 +204,8 @@ struct Uploader {
     is_overdue: bool,
     /// Whether the uploader is a machine that works for a training or plays in a dispute.
     is_training: bool,
-    /// Whether the upload is for a training on which the uploader works, and has at most the size of one of
-    /// its checkpoints.
+    /// Whether the uploader works for a training, and the upload is no larger than a checkpoint of that
+    /// training.
     is_checkpoint: bool,
     signer: Signer,
     /// The dispute in which the uploader has to move, and its role, if the artifact is its evidence.

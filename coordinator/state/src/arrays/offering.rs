@@ -84,7 +84,8 @@ pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
 /// Follows up on offering a job. Chunks that are still pending are offered to more machines, or
 /// other jobs are made to yield capacity.
 pub(crate) fn after_offer(state: &mut State, ctx: &mut Context, job: JobId, offered: &Candidates) {
-    // What a job's limit leaves may be less than a chunk, which further machines cannot take either.
+    // The headroom below a job's limit can be smaller than one chunk. Further machines could then
+    // lease nothing either.
     let is_blocked = throttle::limit(state, job).is_some()
         && state.arrays.rows.get(&job).is_some_and(|row| row.attempts == offered.attempts);
     if offered.truncated && !is_blocked && has_pending(state, job) {

@@ -30,7 +30,7 @@ subsystem! {
         /// The coordinators that have reported that they cannot store evidence.
         pub(super) full_stores: Table<NodeId, (), 64> = "full_evidence_stores",
         /// The ledger time until which each coordinator has refused the checkpoints of trainings, in ms.
-        /// It is `u64::MAX` while the coordinator still does.
+        /// The time is `u64::MAX` for a coordinator that still refuses them.
         pub(super) full_checkpoint_stores: Table<NodeId, u64, 64> = "full_checkpoint_stores",
         /// The ledger times at which the latest stalls began and ended, in ms.
         pub(super) stalls: Table<u64, Option<u64>, 64> = "dispute_stalls",

@@ -157,7 +157,7 @@ fn verifiers_that_stall_after_the_sample_cannot_void_the_honest_work() {
 fn a_late_reduction_of_the_discarded_rounds_is_refused() {
     let mut sim = refereed_market(3, 3);
     let job = start(&mut sim, 2, reports::spec(2, ROUNDS, 0), JobState::Training);
-    // This returns the report that `m1` owes for the model after three rounds.
+    // The closure returns the report that `m1` owes for the model after three rounds.
     let third_model = |sim: &mut Sim| {
         let owed = |sim: &Sim| {
             let mut all = sim.world.state.assignments(sim.world.machine("m1")).into_iter();
