@@ -12,6 +12,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/language.proto",
     "matrixai/v1/steps.proto",
     "matrixai/v1/types.proto",
+    "matrixai/v1/records.proto",
     "matrixai/v1/admin.proto",
     "matrixai/v1/blocks.proto",
     "matrixai/v1/pools.proto",

@@ -34,6 +34,10 @@ def soak_violations(output: Output, of_growth: bool) -> int:
     return sum(bool(re.fullmatch(r"the \w+ of \S+ grew from .*", text)) == of_growth for text in output["violations"])
 
 
+def relative_to_short_history(output: Output, name: str) -> float:
+    return float(output["totals"][-1][name] / output["totals"][0][name])
+
+
 def added_percent(output: Output, name: str) -> float:
     return float(100 * (output[f"{name}_encrypted_s"] / output[f"{name}_plain_s"] - 1))
 
@@ -121,6 +125,21 @@ BENCHMARKS = [
     ], reports_misses=True),
     Benchmark("idle", "state-machine-and-storage", "python3 bench/idle.py $MATRIXAI", LEDGER, [
         Figure("growth", "Daily growth of an idle coordinator's data", lambda o: o["bytes_per_day"] / 1e6, "MB", 1, at_most=10),
+    ], reports_misses=True),
+
+    Benchmark("history", "long-histories", "history --binary $MATRIXAI", CLUSTER, [
+        Figure("memory", "A coordinator's peak memory up to 300,000 jobs", lambda o: o["totals"][1]["memory_mib"], "MiB", at_most=300),
+        Figure("memory_long", "The same up to ten million jobs", lambda o: o["totals"][-1]["memory_mib"], "MiB", at_most=300),
+        Figure("restart", "Restart after `kill -9` at ten million jobs, relative to 20,000", lambda o: relative_to_short_history(o, "restart_s"), digits=1, at_most=3,
+               note=lambda o: f"{o['totals'][-1]['restart_s']:.1f} s"),
+        Figure("queries", "The same for `ps`, `job show` by prefix and by name, and a filtered list",
+               lambda o: span(relative_to_short_history(o, f"{name}_ms") for name in ("ps", "prefix", "name", "filtered")), digits=1, at_most=2),
+        Figure("disk", "Disk for an empty job's record and its index entries", lambda o: o["totals"][-1]["record_bytes_per_job"], "bytes"),
+    ], reports_misses=True),
+    Benchmark("flood", "long-histories", "flood --binary $MATRIXAI", CLUSTER, [
+        Figure("state", "Growth of the state in ten minutes of flooding by unfunded accounts", lambda o: o["state_growth_mib"], "MiB", 1, at_most=16),
+        Figure("disk", "Growth of the disk meanwhile", lambda o: o["disk_growth_mib"], "MiB", 1, at_most=16),
+        Figure("funded", "Failed jobs of a funded account meanwhile", lambda o: o["funded_failed"], at_most=0, note=lambda o: f"{o['funded_completed']:,} completed"),
     ], reports_misses=True),
 
     Benchmark("market", "market", "market --commands 200000 --rounds 3", STATE, [

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
     v1::{
-        Batch, Command, GetJobRequest, Job, SubmitArray, SubmitRequest, command::Kind,
+        Batch, Command, GetJobRequest, Job, Program, SubmitArray, SubmitRequest, command::Kind,
         jobs_client::JobsClient, ledger_client::LedgerClient,
     },
 };
@@ -58,6 +58,13 @@ impl Customer {
         })
     }
 
+    /// Returns a client for another key on the same connection.
+    #[must_use]
+    pub fn with_signer(&self, signer: Signer) -> Self {
+        let (cluster_id, channel) = (self.cluster_id, self.channel.clone());
+        Self { signer, cluster_id, channel, envelopes: AtomicUsize::default() }
+    }
+
     /// Submits `count` identical array jobs in concurrent envelopes of [`BATCH`] jobs each, and
     /// returns their IDs.
     ///
@@ -71,6 +78,15 @@ impl Customer {
             self.send(payload.encode_to_vec())
         });
         Ok(try_join_all(envelopes).await?.concat())
+    }
+
+    /// Submits commands in one envelope, and returns the IDs in their outcomes.
+    ///
+    /// # Errors
+    /// Fails if a command is refused or the leader does not answer.
+    pub async fn execute(&self, kinds: Vec<Kind>) -> Result<Vec<Vec<u8>>> {
+        let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
+        self.send(Batch { commands, linked: false }.encode_to_vec()).await
     }
 
     async fn send(&self, payload: Vec<u8>) -> Result<Vec<Vec<u8>>> {
@@ -125,6 +141,14 @@ impl Customer {
             }
         }
     }
+}
+
+/// Builds a job with a single task. An empty program does nothing, and starts no process.
+#[must_use]
+pub fn single_task(name: &str, argv: &[&str]) -> SubmitArray {
+    let argv = argv.iter().map(|part| (*part).to_owned()).collect();
+    let program = Some(Program { argv, ..Program::default() });
+    SubmitArray { name: name.to_owned(), tasks: 1, program, ..SubmitArray::default() }
 }
 
 /// Returns the wall-clock time since the Unix epoch, which workers on this machine share.

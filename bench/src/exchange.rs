@@ -177,7 +177,8 @@ impl Exchange {
     }
 }
 
-/// Returns the ID of the order or offer that a command in an envelope created.
+/// Returns the ID of the order or offer that a command in an envelope created. The ID of an offer can be
+/// derived in this way only if it was made before anything retired, as those of a new cluster are.
 fn created_object_id(
     people: &AccountPool,
     by: usize,

@@ -330,8 +330,8 @@ impl Run {
             .check_invariants()
             .map_err(|reason| format!("a state invariant is violated: {reason}"))?;
         let count = |kind: &str| self.network.events.get(kind).copied().unwrap_or(0);
-        self.stats.ended =
-            self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
+        let resident = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done);
+        self.stats.ended = resident.sum::<u64>() + state.retired_totals().done_tasks;
         self.stats.units = count("unit.accepted");
         (self.stats.silent, self.stats.suspended) =
             (count("machine.silent"), count("machine.suspended"));

@@ -8,13 +8,13 @@
 //! clock is too coarse for these tasks.
 
 use crate::{
-    population::{Population, affected_machines, command},
+    population::{Population, affected_machines, command, created_id},
     sim::rng::Rng,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Assignment, Task,
-    ids::{JobId, MachineId, derive_object_id},
+    ids::{JobId, MachineId},
     measure,
 };
 use std::{
@@ -345,8 +345,8 @@ impl<'a> Run<'a> {
             .collect();
         let entry = self.all.entry(envelopes, 0);
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
-        if let Some(result) = applied.results.first().filter(|_| submits) {
-            self.job = JobId(derive_object_id("job", &result.key, &result.command_id, 0));
+        if let Some(id) = applied.results.first().filter(|_| submits).and_then(created_id) {
+            self.job = JobId(id);
         }
         for id in affected_machines(&applied.effects) {
             let owed = self.all.state.assignments(id);

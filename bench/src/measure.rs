@@ -104,6 +104,17 @@ pub fn rss_bytes(pid: u32) -> Result<u64> {
     kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: cannot parse the memory use"))
 }
 
+/// Returns the bytes that the files below a directory occupy. A file that disappears counts as empty.
+#[must_use]
+pub fn disk_bytes(directory: &std::path::Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(data) if data.is_dir() => disk_bytes(&entry.path()),
+        data => data.map_or(0, |data| data.blocks() * 512),
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().map(bytes).sum()
+}
+
 /// Returns the sum of all series of a metric at a coordinator's web address (`host:port`).
 ///
 /// # Errors

@@ -11,7 +11,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::sha256;
 use matrixai_state::{
-    Effect, State,
+    Effect, EnvelopeResult, Outcome, State,
     ids::{AccountId, MachineId, derive_object_id},
 };
 use prost::Message;
@@ -28,6 +28,7 @@ pub const TRANSFER_BYTES: usize = 256;
 const HOLD_MEMO_BYTES: usize = 16;
 /// The initial balance of each account, in minor units.
 const ENDOWMENT: &str = "1000000000";
+const ADMIN_KEY: [u8; 32] = [2; 32];
 
 /// A state machine with funded accounts, and the counters needed to generate its next log entries.
 #[derive(Debug, Clone)]
@@ -67,7 +68,7 @@ impl Population {
                 grpc: "127.0.0.1:1".into(),
                 web: "127.0.0.1:2".into(),
             }],
-            admin_keys: vec![vec![2; 32]],
+            admin_keys: vec![ADMIN_KEY.into()],
             faucet_daily: "1000000000000".into(),
             faucet_total: "1000000000000000000000".into(),
             fee_bp: 100,
@@ -87,6 +88,7 @@ impl Population {
             now_ms: START_MS,
             command_id: 0,
         };
+        all.lift_budgets();
         for number in 0..accounts as u64 {
             let key = sha256(&[b"bench account", &number.to_le_bytes()]);
             all.ids.push(AccountId::of_key(all.state.cluster_id(), &key));
@@ -104,6 +106,21 @@ impl Population {
             all.apply(&entry);
         }
         all
+    }
+
+    /// Raises the limits on the state, which the largest benchmarks would exceed.
+    fn lift_budgets(&mut self) {
+        let budgets = v1::Budgets {
+            total_state_bytes: 1 << 40,
+            funded_balance: ENDOWMENT.into(),
+            ..v1::Budgets::default()
+        };
+        let kind = Some(v1::admin_action::Kind::SetBudgets(budgets));
+        let (action, expires_ms) = (Some(v1::AdminAction { kind }), self.now_ms + 60_000);
+        let proposal = command(Kind::Propose(v1::Propose { action, expires_ms }));
+        let envelope = self.envelope_of(ADMIN_KEY, vec![proposal]);
+        let entry = self.entry(vec![envelope], 0);
+        self.apply(&entry);
     }
 
     /// Applies an entry, asserts that every command succeeds, and returns the number of commands.
@@ -311,4 +328,10 @@ pub(crate) fn affected_machines(effects: &[Effect]) -> BTreeSet<MachineId> {
 /// Wraps a command kind in a command message.
 pub fn command(kind: Kind) -> v1::Command {
     v1::Command { kind: Some(kind) }
+}
+
+/// Returns the ID of what the first command of an envelope has created, if anything.
+pub fn created_id(result: &EnvelopeResult) -> Option<[u8; 20]> {
+    let Outcome::Done { id } = result.outcomes.first()? else { return None };
+    *id
 }

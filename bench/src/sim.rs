@@ -14,7 +14,8 @@
 //! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25
 //! commands per second and a fault about every ten seconds, and then it has 30 seconds to recover.
 //! One seed in eight also runs the jobs of `verified`, and continues until they are settled.
-//! One in sixteen trains and serves language models.
+//! One in sixteen trains and serves language models. In every seed, whatever has ended retires at once
+//! until the administrators choose another policy.
 //! A pure optimisation must leave `trace_hash` unchanged.
 
 pub(crate) mod aggregator;

@@ -16,6 +16,7 @@ mod gateway;
 mod groups;
 mod infer;
 mod job;
+mod listing;
 mod machine;
 mod market;
 mod pool;
@@ -38,7 +39,7 @@ mod train_market;
 mod trust;
 
 pub(crate) use account::{AccountCommand, StatementArgs};
-pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
+pub(crate) use admin::{AdminCommand, BudgetsArgs, LimitsArgs, MoneyActionArgs, RetirementArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
@@ -56,6 +57,7 @@ pub(crate) use infer::{InferArgs, ModelMarketArgs};
 pub(crate) use job::{
     AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs,
 };
+pub(crate) use listing::{JobFilterArgs, JobListArgs, PsArgs};
 pub(crate) use machine::{MachineCommand, RevokeArgs};
 pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
 pub(crate) use pool::PoolCommand;
@@ -170,11 +172,7 @@ pub(crate) enum Subcommands {
     /// long, or its budget is spent. `ssh` and `port` connect to it again.
     Rent(Box<RentArgs>),
     /// List your running and waiting jobs.
-    Ps {
-        /// Include finished jobs.
-        #[arg(short, long)]
-        all: bool,
-    },
+    Ps(PsArgs),
     /// Show where a job runs and what it is waiting for, or list your jobs.
     Show { job: Option<String> },
     /// Print the output of a job's tasks, including running ones.

@@ -46,6 +46,7 @@ pub(crate) mod next;
 pub(crate) mod order;
 mod output_printer;
 pub(crate) mod outputs;
+mod paging;
 pub(crate) mod plan;
 pub(crate) mod pool;
 pub(crate) mod port;

@@ -45,6 +45,7 @@ mod privacy;
 mod programs;
 mod proofs;
 mod public_access;
+mod records;
 mod renting;
 mod replacing;
 mod serving;

@@ -27,7 +27,7 @@ fn page(address: &str) -> String {
     page
 }
 
-fn metric(address: &str, series: &str) -> f64 {
+pub(crate) fn metric(address: &str, series: &str) -> f64 {
     let page = page(address);
     let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in\n{page}")).parse().unwrap()

@@ -32,6 +32,7 @@ pub mod format;
 pub mod hasher;
 mod packs;
 pub mod sealed_files;
+mod spans;
 pub mod store;
 #[cfg(test)]
 mod tests;

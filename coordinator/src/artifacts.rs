@@ -21,6 +21,7 @@ pub(crate) mod peers;
 pub(crate) mod quota;
 mod reader;
 pub(crate) mod retention;
+mod retired_checkpoints;
 mod transient;
 mod upload;
 

@@ -52,6 +52,8 @@ pub struct SnapshotSummary {
     pub accounts: usize,
     /// The number of jobs.
     pub jobs: usize,
+    /// The number of sealed tiles of records, which the snapshot commits to but does not contain.
+    pub record_tiles: u64,
     /// The number of machines.
     pub machines: usize,
     /// The number of movements of money so far.
@@ -109,6 +111,9 @@ pub enum BackupError {
         /// The underlying error message.
         reason: String,
     },
+    /// The records could not be read.
+    #[error("cannot read the records: {0}")]
+    Records(String),
     /// A file could not be written.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -143,7 +148,9 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
         now_ms: state.now_ms(),
         root,
         accounts: state.accounts().count(),
-        jobs: state.jobs().count(),
+        jobs: state.newest_job_ids().count()
+            + state.retired_totals().jobs.values().sum::<u64>() as usize,
+        record_tiles: state.sealed_tiles(),
         machines: state.machines().count(),
         movements: state.movements(),
         minted: state.minted().to_string(),

@@ -15,7 +15,7 @@
 //! | `stopped` | a marker that this node has reported for a recovery, and must not run in its era again |
 //! | `log-begun` | a marker that this node has acknowledged entries and must not restart without its log |
 //!
-//! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`, and for join
+//! The subdirectories are `raft`, `segments`, `snapshots`, `records`, `artifacts` and `history`, and for join
 //! tokens `certs` and `tokens`. Files are written under a temporary name and renamed, so a crash
 //! leaves either the old or the new version.
 
@@ -230,6 +230,11 @@ impl DataDir {
     /// Returns the directory of the account statement index, which can be rebuilt.
     pub(crate) fn history(&self) -> PathBuf {
         self.root.join("history")
+    }
+
+    /// Returns the directory of the records.
+    pub(crate) fn records(&self) -> PathBuf {
+        self.root.join("records")
     }
 
     /// Returns the genesis bytes, if this coordinator belongs to a cluster.

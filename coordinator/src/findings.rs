@@ -86,11 +86,23 @@ async fn report(shared: &Shared, state: &State, due: &impl Question) -> Result<(
 
 /// Signs a command with this coordinator's key, and submits it.
 pub(crate) async fn submit(shared: &Shared, command: Kind) -> Result<(), Unavailable> {
-    let (state, commands) = (shared.stale_view()?, vec![v1::Command { kind: Some(command) }]);
+    Ok(submit_all(shared, vec![command]).await.map(drop)?)
+}
+
+/// Signs commands with the node key, submits them in one envelope, and returns their outcomes.
+///
+/// # Errors
+/// Fails like [`Shared::submit_anywhere`].
+pub(crate) async fn submit_all(
+    shared: &Shared,
+    commands: Vec<Kind>,
+) -> Result<v1::SubmitReply, tonic::Status> {
+    let state = shared.stale_view()?;
+    let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
     let payload = v1::Batch { commands, linked: false }.encode_to_vec();
-    let id = random().map_err(|_| Unavailable("the random source failed".to_owned()))?;
+    let id = random().map_err(|_| tonic::Status::internal("the random source failed"))?;
     let expires_ms = shared.ledger_ms(&state) + ENVELOPE_TTL_MS;
     let envelope =
         shared.node_signer().seal(*state.cluster_id(), COMMANDS, id, expires_ms, payload);
-    Ok(shared.submit_anywhere(envelope).await.map(drop)?)
+    shared.submit_anywhere(envelope).await
 }

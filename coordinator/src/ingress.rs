@@ -7,6 +7,7 @@ use crate::{
     admission::NotAdmitted,
     core::PeerRefusal,
     directory::Directory,
+    records::recall::named_jobs,
     state_machine::{Owner, owner},
 };
 use matrixai_proto::{
@@ -19,11 +20,12 @@ use matrixai_proto::{
 use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN, has_consented};
 use matrixai_state::{
     Outcome, Refusal, State, decode,
-    ids::{AccountId, Hash, Key},
+    ids::{AccountId, Hash, JobId, Key},
     outcome::Detail,
     unknown_signers::RequestBound,
 };
 use matrixai_transport::Caller;
+use std::collections::BTreeSet;
 use tonic::{Code, Status};
 
 /// The metadata key that carries the name of a refusal when the reply has no outcomes.
@@ -54,12 +56,20 @@ const NEW_KEY_COMMANDS_MAX: usize = 4;
 const NEW_KEY_BYTES_MAX: usize = 1 << 10;
 
 /// Whether the key that signed an envelope is known in a read-only copy (view) of the state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum SignerStatus {
     /// The signer is, or once was, an account, a machine or a node.
-    Known,
+    Known(Contents),
     /// The signing key is not known in this copy of the state.
     Unknown,
+}
+
+/// The facts about a valid envelope that its admission to the log depends on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Contents {
+    pub(crate) commands: usize,
+    /// The jobs whose rows the commands read.
+    pub(crate) jobs: BTreeSet<JobId>,
 }
 
 /// The reason that the coordinator answers a signed envelope itself instead of proposing it to the
@@ -146,17 +156,17 @@ pub(crate) fn check_contents(
     if Key::try_from(envelope.key.as_slice()).is_ok_and(|key| !state.knows_key(&key)) {
         return Ok(SignerStatus::Unknown);
     }
-    let commands = match decode::count_transfers(&envelope.payload) {
-        Some(count) => count,
+    let contents = match decode::count_transfers(&envelope.payload) {
+        Some(commands) => Contents { commands, ..Contents::default() },
         None => check_commands(envelope, state)?,
     };
     if let (Ok(key), Ok(id)) =
         (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
-        && !state.within_rate_limit(&key, &id, commands, RATE_AHEAD_MS)
+        && !state.within_rate_limit(&key, &id, contents.commands, RATE_AHEAD_MS)
     {
         return Err(Rejection::Refused(Refusal::RateLimited));
     }
-    Ok(SignerStatus::Known)
+    Ok(SignerStatus::Known(contents))
 }
 
 /// Validates an envelope whose signer is unknown in a linearizable view, so that nothing that the
@@ -191,13 +201,14 @@ pub(crate) fn check_unknown_signer(
     Ok(bound)
 }
 
-/// Validates a batch of arbitrary commands and returns their number.
-fn check_commands(envelope: &Envelope, state: &State) -> Result<usize, Rejection> {
+/// Validates a batch of arbitrary commands.
+fn check_commands(envelope: &Envelope, state: &State) -> Result<Contents, Rejection> {
     let batch = decode_batch(envelope)?;
     for command in &batch.commands {
         check_possession(envelope, command, state.cluster_id(), |key| owner(state, key))?;
     }
-    Ok(batch.commands.len())
+    let jobs = batch.commands.iter().filter_map(|of| of.kind.as_ref()).flat_map(named_jobs);
+    Ok(Contents { commands: batch.commands.len(), jobs: jobs.collect() })
 }
 
 /// Decodes an envelope's commands with a memory limit, because anyone with a key can sign one.

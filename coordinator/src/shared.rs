@@ -12,7 +12,6 @@ use crate::{
     artifacts::ArtifactStore,
     blocks::BlockStart,
     bootstrap::BootstrapKey,
-    catalogue::Catalogue,
     config::Config,
     data_dir::DataDir,
     directory::Directory,
@@ -21,9 +20,11 @@ use crate::{
     ingress,
     links::Links,
     live::LiveState,
+    log_budget::LogBudget,
     new_keys::NewKeyLimiter,
     quorum::{NodeView, Peer},
     reads::ReadMode,
+    records::{Reader, RecordStore},
     relay::Relay,
     replies::CONSISTENCY,
     snapshots::SnapshotStore,
@@ -36,7 +37,7 @@ use matrixai_proto::{
     envelope::Signer,
     v1::{Envelope, PeerClaim},
 };
-use matrixai_state::{Genesis, State, rules};
+use matrixai_state::{Genesis, State, ids::JobId, rules};
 use matrixai_transport::{Caller, Certificates};
 use std::{
     sync::{Arc, OnceLock},
@@ -73,7 +74,7 @@ struct Inner {
     initialised: watch::Sender<bool>,
     verifier: Verifier<Waiter>,
     new_key_limiter: NewKeyLimiter,
-    catalogue: Catalogue,
+    log_budget: LogBudget,
     aggregator: Aggregator,
     notice: OnceLock<String>,
     /// Set once this coordinator has applied everything that was committed while it was offline.
@@ -106,6 +107,8 @@ pub(crate) struct Running {
     pub(crate) views: watch::Receiver<Arc<State>>,
     pub(crate) status: watch::Receiver<NodeView>,
     pub(crate) snapshots: SnapshotStore,
+    /// The records of everything that has retired from the state.
+    pub(crate) records: Arc<RecordStore>,
     /// The sealed files of the log archive.
     pub(crate) archive_files: Arc<SealedFiles>,
     /// The log position up to which this coordinator has archived the log.
@@ -169,7 +172,7 @@ impl Shared {
             initialised: watch::Sender::new(false),
             verifier: Verifier::default(),
             new_key_limiter,
-            catalogue: Catalogue::default(),
+            log_budget: LogBudget::new(),
             aggregator,
             notice: OnceLock::new(),
             caught_up: OnceLock::new(),
@@ -339,9 +342,50 @@ impl Shared {
         &self.0.new_key_limiter
     }
 
-    /// Returns the index of job owners and names.
-    pub(crate) fn catalogue(&self) -> &Catalogue {
-        &self.0.catalogue
+    /// Returns the bytes that this coordinator has admitted to the log lately.
+    pub(crate) fn log_budget(&self) -> &LogBudget {
+        &self.0.log_budget
+    }
+
+    /// Runs a query over a view and its records on a blocking thread.
+    ///
+    /// # Errors
+    /// Fails like the query, and returns UNAVAILABLE if there is no cluster yet.
+    pub(crate) async fn read_records<T: Send + 'static>(
+        &self,
+        view: Arc<State>,
+        query: impl FnOnce(&Reader<'_>) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        // Snapshots and artifacts need the blocking threads too.
+        static QUERIES: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(32);
+        let (records, permit) = (Arc::clone(&self.running()?.records), QUERIES.acquire().await);
+        let work = move || {
+            let _permit = permit;
+            query(&records.reader(&view))
+        };
+        let done = tokio::task::spawn_blocking(work).await;
+        done.map_err(|error| Status::internal(format!("the query failed: {error}")))?
+    }
+
+    /// Returns a view with all rows of a job, even if it has retired. The job is absent from the result
+    /// only if it does not exist.
+    ///
+    /// # Errors
+    /// Returns UNAVAILABLE or DATA_LOSS if the job may be in a record that this coordinator lacks.
+    pub(crate) async fn with_job(
+        &self,
+        view: Arc<State>,
+        job: JobId,
+    ) -> Result<Arc<State>, Status> {
+        if view.is_resident(job) || view.records_end() == 0 {
+            return Ok(view);
+        }
+        self.read_records(view, move |reader| {
+            let mut state = reader.view().clone();
+            reader.restore_job(&mut state, job)?;
+            Ok(Arc::new(state))
+        })
+        .await
     }
 
     /// Returns the aggregator of step-synchronous training jobs.

@@ -3,13 +3,20 @@
 //! caller's task is woken only once and the replica receives one message per batch.
 
 use crate::{
-    ingress::{self, Rejection, SignerStatus},
+    ingress::{self, Contents, Rejection, SignerStatus},
+    records::recall,
     shared::Shared,
     submission::{Submission, Waiter},
     verifier::Verified,
 };
-use matrixai_proto::v1::{Envelope, SubmitReply};
-use std::error::Error as _;
+use futures::future::BoxFuture;
+use matrixai_proto::v1::{Batch, Command, Envelope, SubmitReply, command::Kind};
+use matrixai_state::{
+    State,
+    ids::{JobId, Key},
+};
+use prost::Message as _;
+use std::{collections::BTreeSet, error::Error as _};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -117,7 +124,9 @@ async fn admit(shared: Shared) {
         let mut unknown = Vec::new();
         for Verified { envelope, signed, context: with } in batch {
             match ingress::check_contents(&envelope, signed, &state) {
-                Ok(SignerStatus::Known) => submissions.extend(accept(envelope, with)),
+                Ok(SignerStatus::Known(contents)) => {
+                    submissions.extend(admit_known(&shared, &state, (envelope, with), contents));
+                }
                 Ok(SignerStatus::Unknown) => unknown.push((envelope, with)),
                 Err(rejection) => reject(shared.refuse(rejection), with),
             }
@@ -128,6 +137,67 @@ async fn admit(shared: Shared) {
         // A batch takes about a millisecond, so the task yields to others on this thread.
         tokio::task::yield_now().await;
     }
+}
+
+/// Charges a valid envelope to its signer's budget, and turns it into a submission. An envelope that names
+/// old jobs is submitted later by a task of its own, once they have been recalled.
+fn admit_known(
+    shared: &Shared,
+    state: &State,
+    (envelope, waiter): (Envelope, Waiter),
+    Contents { commands, jobs }: Contents,
+) -> Option<Submission> {
+    // The leader does this for an envelope that is forwarded to it.
+    let (Waiter::Outcome(_), Ok(key)) = (&waiter, Key::try_from(envelope.key.as_slice())) else {
+        return accept(envelope, waiter);
+    };
+    let size = (envelope.payload.len(), commands);
+    if let Err(refusal) = shared.log_budget().charge_envelope(state, &key, size) {
+        reject(shared.refuse(Rejection::Refused(refusal)), waiter);
+        return None;
+    }
+    let is_redirected = || {
+        state.tolerates() == 0
+            && shared.running().is_ok_and(|of| of.status.borrow().leader != of.node)
+    };
+    if jobs.iter().all(|job| !state.needs_recall(*job, shared.ledger_ms(state))) || is_redirected()
+    {
+        return accept(envelope, waiter);
+    }
+    tokio::spawn(submit_after_recall(shared.clone(), (envelope, waiter), (key, commands), jobs));
+    None
+}
+
+/// The future is boxed, because a recall is itself submitted through [`admit`].
+fn submit_after_recall(
+    shared: Shared,
+    (envelope, waiter): (Envelope, Waiter),
+    signed: (Key, usize),
+    jobs: BTreeSet<JobId>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        match (recall::prepare(&shared, signed, jobs).await, shared.running()) {
+            (Ok(()), Ok(running)) => {
+                running.replica.submit(Vec::from_iter(accept(envelope, waiter)))
+            }
+            (Err(rejection), _) => reject(shared.refuse(rejection), waiter),
+            (_, Err(status)) => reject(Rejection::Busy(status), waiter),
+        }
+    })
+}
+
+/// Checks an envelope whose signer is unknown even in a linearizable view. Opening an account draws on the
+/// budget of unfunded accounts, whereas recovering one must always be possible.
+fn admit_unknown(shared: &Shared, state: &State, envelope: &Envelope) -> Result<(), Rejection> {
+    shared.new_key_limiter().admit(envelope, state)?;
+    let commands = Batch::decode(envelope.payload.as_slice()).unwrap_or_default().commands;
+    let opens_account =
+        matches!(commands.first(), Some(Command { kind: Some(Kind::CreateAccount(_)) }));
+    let Some(key) = Key::try_from(envelope.key.as_slice()).ok().filter(|_| opens_account) else {
+        return Ok(());
+    };
+    let size = (envelope.payload.len(), commands.len());
+    shared.log_budget().charge_envelope(state, &key, size).map_err(Rejection::Refused)
 }
 
 /// Turns a valid envelope into a submission for the replica, or returns it to the caller that will
@@ -175,8 +245,17 @@ fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
         for (envelope, waiter) in unknown {
             let verdict = match &view {
                 Ok(state) => match ingress::check_contents(&envelope, Ok(()), state) {
-                    Ok(SignerStatus::Unknown) => shared.new_key_limiter().admit(&envelope, state),
-                    verdict => verdict.map(drop),
+                    Ok(SignerStatus::Unknown) => admit_unknown(&shared, state, &envelope),
+                    Ok(SignerStatus::Known(contents)) => {
+                        submissions.extend(admit_known(
+                            &shared,
+                            state,
+                            (envelope, waiter),
+                            contents,
+                        ));
+                        continue;
+                    }
+                    Err(rejection) => Err(rejection),
                 },
                 Err(status) => Err(Rejection::Busy(status.clone())),
             };

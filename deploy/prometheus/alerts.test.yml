@@ -150,6 +150,27 @@ tests:
             exp_annotations: {summary: "a has used 90% of artifacts.bytes_max.", runbook: "docs/operate/runbook.md#the-artifact-store-is-nearly-full"}
   - interval: 1m
     input_series:
+      - {series: 'matrixai_state_used_bytes{job="matrixai-coordinator",instance="a"}', values: 80x20 95x60}
+      - {series: 'matrixai_state_budget_bytes{job="matrixai-coordinator",instance="a"}', values: 100x80}
+    alert_rule_test:
+      - {alertname: MatrixAIStateNearlyFull, eval_time: 19m}
+      - alertname: MatrixAIStateNearlyFull
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The replicated state has used 90% of its budget.", runbook: "docs/operate/runbook.md#the-state-is-nearly-full"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_record_tiles_missing{job="matrixai-coordinator",instance="a"}', values: 100-4x20 20x60}
+    alert_rule_test:
+      - {alertname: MatrixAIRecordsMissing, eval_time: 19m}
+      - alertname: MatrixAIRecordsMissing
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
+            exp_annotations: {summary: "a lacks records of old jobs, and is not getting them.", runbook: "docs/operate/runbook.md#records-are-missing"}
+  - interval: 1m
+    input_series:
       - {series: 'matrixai_ledger_time_seconds{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1230+30x60}
     alert_rule_test:
       - {alertname: MatrixAILedgerTimeOff, eval_time: 19m}

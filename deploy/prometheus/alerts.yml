@@ -148,6 +148,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used 90% of artifacts.bytes_max."
           runbook: docs/operate/runbook.md#the-artifact-store-is-nearly-full
+      - alert: MatrixAIStateNearlyFull
+        expr: max(matrixai_state_used_bytes) / max(matrixai_state_budget_bytes) > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replicated state has used 90% of its budget."
+          runbook: docs/operate/runbook.md#the-state-is-nearly-full
+      - alert: MatrixAIRecordsMissing
+        expr: matrixai_record_tiles_missing > 0 and delta(matrixai_record_tiles_missing[10m]) >= 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks records of old jobs, and is not getting them."
+          runbook: docs/operate/runbook.md#records-are-missing
       - alert: MatrixAILedgerTimeOff
         expr: abs(max(matrixai_ledger_time_seconds) - time()) > 180
         for: 10m

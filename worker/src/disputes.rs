@@ -28,7 +28,7 @@ pub(crate) async fn list(
     for coordinator in coordinators.preferred_first() {
         let mut client = JobsClient::new(coordinator.channel.clone());
         if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, client.list_disputes(request.clone())).await {
-            let v1::ListDisputesReply { disputes, openings } = reply.into_inner();
+            let v1::ListDisputesReply { disputes, openings, .. } = reply.into_inner();
             all.disputes.extend(disputes);
             all.openings.extend(openings);
             if coordinators.distrusted().is_none() {

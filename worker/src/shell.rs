@@ -153,8 +153,10 @@ fn log(event: LogEvent) {
             );
         }
         // Two confirmations of a model's delivery settle its job, so further ones arrive too late.
+        // By then, the job may also have retired from the ledger's state.
         LogEvent::Refused { key, verdict }
-            if key.starts_with("deliver/") && verdict.name == "job_closed" =>
+            if key.starts_with("deliver/")
+                && ["job_closed", "unknown_job"].contains(&verdict.name.as_str()) =>
         {
             tracing::debug!(key, "other members have already delivered the model");
         }

@@ -7,6 +7,9 @@
 //! command has 256 bytes. The last line of output is a JSON object, in which sizes are bytes per
 //! million commands and `deflate` is the compression ratio of the first MiB of the first archive
 //! file.
+//!
+//! `--epochs N` instead writes and packs N epochs of one entry each, and measures the time and the
+//! memory that opening such an archive takes. Set `TMPDIR` to a tmpfs, because each epoch is synced.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use flate2::{Compression, write::DeflateEncoder};
@@ -34,6 +37,7 @@ struct Options {
     batch: u64,
     entry: u64,
     accounts: u32,
+    epochs: u64,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -42,6 +46,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cluster = cluster_id(&genesis);
     let directory = tempfile::tempdir()?;
     let mut writer = Writer::new(directory.path(), cluster)?;
+    if options.epochs > 0 {
+        return measure_start_up(writer, (directory.path(), cluster), options.epochs);
+    }
     let signers = (0..options.accounts).map(signer).collect::<Result<Vec<_>, _>>()?;
     for few in signers.chunks(256) {
         writer.commit(few.iter().map(|signer| opening(signer, cluster)).collect())?;
@@ -94,8 +101,34 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+fn measure_start_up(
+    mut writer: Writer,
+    (directory, cluster): (&Path, [u8; 32]),
+    epochs: u64,
+) -> Result<(), Box<dyn Error>> {
+    for epoch in 1..=epochs {
+        writer.close()?;
+        while epoch.is_multiple_of(512) && writer.archive.sealed_files().pack()? > 0 {}
+    }
+    drop(writer);
+    let started = Instant::now();
+    let archive = Archive::open(Arc::new(OsFiles), directory, cluster)?;
+    let open_s = started.elapsed().as_secs_f64();
+    let files = archive.sealed_files();
+    if files.missing(1, epochs).is_some() || files.containing(epochs / 2 + 1).is_none() {
+        return Err("the archive has lost an epoch".into());
+    }
+    let memory_mib = matrixai_bench::measure::rss_bytes(std::process::id())? >> 20;
+    println!(
+        "{}",
+        serde_json::json!({ "epochs": epochs, "open_s": open_s, "memory_mib": memory_mib })
+    );
+    Ok(())
+}
+
 fn options() -> Result<Options, Box<dyn Error>> {
-    let mut options = Options { commands: 200_000, batch: 1, entry: 64, accounts: 1_000 };
+    let mut options =
+        Options { commands: 200_000, batch: 1, entry: 64, accounts: 1_000, epochs: 0 };
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
         let value = args.next().ok_or_else(|| format!("{name} needs a value"))?;
@@ -103,6 +136,7 @@ fn options() -> Result<Options, Box<dyn Error>> {
             "--commands" => options.commands = value.parse()?,
             "--batch" => options.batch = value.parse()?,
             "--entry" => options.entry = value.parse()?,
+            "--epochs" => options.epochs = value.parse()?,
             "--accounts" => options.accounts = value.parse()?,
             _ => return Err(format!("unknown option {name}").into()),
         }

@@ -17,11 +17,10 @@ use matrixai_bench::{
     Result,
     cli_driver::CliDriver,
     cluster::{self, LocalCluster},
-    customer::{BATCH, Customer, unix_time},
+    customer::{BATCH, Customer, single_task, unix_time},
     measure::{Latencies, cpu_s, median, rounded},
     report::{self, note},
 };
-use matrixai_proto::v1::{Program, SubmitArray};
 use serde_json::{Value, json};
 use std::{
     path::PathBuf,
@@ -71,7 +70,7 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
         .map(|number| cli.worker(number, OWNER, &worker_flags))
         .collect::<Result<Vec<_>>>()?;
     let customer = Customer::at(&cluster, OWNER).await?;
-    customer.wait_for_all(&customer.submit(BATCH, one(&[])).await?).await?;
+    customer.wait_for_all(&customer.submit(BATCH, single_task("one", &[])).await?).await?;
     let spent = || -> Result<f64> {
         let workers = workers.iter().map(|worker| cpu_s(worker.pid())).sum::<Result<f64>>()?;
         Ok(workers + cluster.cpu_s()?)
@@ -79,7 +78,7 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
         let (before, started) = (spent()?, Instant::now());
-        let ids = customer.submit(args.jobs, one(&[])).await?;
+        let ids = customer.submit(args.jobs, single_task("one", &[])).await?;
         let submitted = started.elapsed().as_secs_f64();
         customer.wait_for_all(&ids[ids.len() - 1..]).await?;
         costs.push((spent()? - before) * 1e6 / args.jobs as f64);
@@ -97,13 +96,6 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     Ok((value, true))
 }
 
-/// Builds a job with a single task.
-fn one(program: &[&str]) -> SubmitArray {
-    let argv = program.iter().map(|part| (*part).to_owned()).collect();
-    let program = Some(Program { argv, ..Program::default() });
-    SubmitArray { name: "one".to_owned(), tasks: 1, program, ..SubmitArray::default() }
-}
-
 /// Submits jobs at a steady rate and returns the latencies from submission to start.
 async fn starts(customer: &Customer, cli: &CliDriver<'_>, args: &Args) -> Result<Latencies> {
     let begun = Instant::now();
@@ -113,7 +105,7 @@ async fn starts(customer: &Customer, cli: &CliDriver<'_>, args: &Args) -> Result
         )
         .await;
         let since = unix_time();
-        Ok::<_, String>((since, customer.submit(1, one(&["true"])).await?.concat()))
+        Ok::<_, String>((since, customer.submit(1, single_task("one", &["true"])).await?.concat()))
     });
     let timed = try_join_all(timed).await?;
     customer.wait_for_all(&timed.iter().map(|(_, job)| job.clone()).collect::<Vec<_>>()).await?;

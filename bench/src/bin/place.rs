@@ -13,13 +13,13 @@
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
-    population::{Population, command},
+    population::{Population, command, created_id},
     timing::{CpuInstant, median},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Task,
-    ids::{JobId, MachineId, derive_object_id},
+    ids::{JobId, MachineId},
     machines::Inventory,
     measure,
 };
@@ -136,11 +136,10 @@ impl Network {
                 assert!(outcome.to_parts().0 == 0, "refused: {outcome:?}");
             }
         }
-        if let Some(result) = applied.results.first().filter(|_| applied.results.len() == 1) {
-            let job = JobId(derive_object_id("job", &result.key, &result.command_id, 0));
-            if self.all.state.array(job).is_some() {
-                self.arrays.insert(job, 0);
-            }
+        let only = applied.results.first().filter(|_| applied.results.len() == 1);
+        let job = only.and_then(created_id).map(JobId);
+        if let Some(job) = job.filter(|job| self.all.state.array(*job).is_some()) {
+            self.arrays.insert(job, 0);
         }
         for (job, known) in &mut self.arrays {
             let granted = self.all.state.array(*job).map_or(*known, |row| row.attempts.into());

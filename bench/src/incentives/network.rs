@@ -17,6 +17,7 @@ use matrixai_state::{
     disputes::{DisputeRow, DisputeStage, FindingKind, Side},
     drilling::InquiryCase,
     ids::{Key, MachineId, NodeId},
+    records::RetirementPolicy,
     rules,
 };
 use prost::Message as _;
@@ -143,6 +144,10 @@ impl Network {
             relayed: Vec::new(),
             envelopes: 0,
         };
+        // A trial counts its money at the end, from the rows of closed jobs and agreements.
+        let RetirementPolicy { after_s, count_max, bytes_max } = RetirementPolicy::MAX;
+        let policy = v1::RetirementPolicy { after_s, count_max, bytes_max };
+        network.administer(admin_action::Kind::SetRetirement(policy));
         for _ in 0..machines {
             network.enrol();
         }

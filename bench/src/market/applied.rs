@@ -16,7 +16,7 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Effect, Outcome, State, Task,
-    ids::{AgreementId, MachineId, OfferId, OrderId, derive_object_id},
+    ids::{AgreementId, MachineId, OfferId, OrderId},
     measure,
 };
 use std::collections::BTreeSet;
@@ -153,16 +153,12 @@ impl Recorder {
         self.begin = applied.effects.iter().flat_map(|effect| self.begins(effect)).collect();
         let mut outcomes = Vec::new();
         for ((maker, kinds), result) in batches.iter().zip(&applied.results) {
-            for ((position, kind), outcome) in (0u32..).zip(kinds).zip(result.outcomes.iter()) {
-                let made = |what| derive_object_id(what, &result.key, &result.command_id, position);
+            for (kind, outcome) in kinds.iter().zip(result.outcomes.iter()) {
+                let Outcome::Done { id: Some(id) } = *outcome else { continue };
                 let maker = &mut self.makers[*maker];
-                match (kind, outcome) {
-                    (Kind::PlaceOrder(_), Outcome::Done { .. }) => {
-                        maker.orders.push(OrderId(made("order")))
-                    }
-                    (Kind::MakeOffer(_), Outcome::Done { .. }) => {
-                        maker.offers.push(OfferId(made("offer")))
-                    }
+                match kind {
+                    Kind::PlaceOrder(_) => maker.orders.push(OrderId(id)),
+                    Kind::MakeOffer(_) => maker.offers.push(OfferId(id)),
                     _ => {}
                 }
             }

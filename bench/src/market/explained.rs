@@ -11,14 +11,14 @@
 use super::{Command, NaiveMarket};
 use crate::{
     fixtures,
-    population::{Population, command},
+    population::{Population, command, created_id},
     sim::rng::Rng,
     timing::{CpuInstant, median},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Money, State,
-    ids::{MachineId, OrderId, derive_object_id},
+    ids::{MachineId, OrderId},
     machines::Inventory,
     market::{
         BuyerProfile, OrderRow,
@@ -412,9 +412,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     if result.outcomes.iter().any(|outcome| outcome.to_parts().0 != 0) {
         return None;
     }
-    let made =
-        derive_object_id(if job { "job" } else { "order" }, &result.key, &result.command_id, 0);
-    let id = OrderId(made);
+    let id = OrderId(created_id(result)?);
     let memory_bytes = all.state.order(id).map_or(0, |row: &OrderRow| row.memory_bytes);
     let bid = Bid {
         buyer: all.ids[buyer],

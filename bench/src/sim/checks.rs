@@ -15,6 +15,7 @@ pub mod outages;
 pub mod pay;
 pub mod pools;
 pub mod reads;
+pub mod records;
 pub mod roots;
 pub mod time;
 pub mod twin;
@@ -34,6 +35,8 @@ pub struct Checks {
     pub log: log::LogChecker,
     /// Checks that all replicas have the same effects and state roots.
     pub roots: roots::RootChecker,
+    /// Checks that the records are complete, and keeps them for the other checkers.
+    pub records: records::RecordChecker,
     /// Checks that ledger time is monotonic and close to true time.
     pub time: time::TimeChecker,
     /// Checks that money is conserved.
@@ -80,6 +83,10 @@ impl Checks {
         self.twin.applied(first)?;
         self.time.applied(first, true_ms, coverage)?;
         self.money.applied(first)?;
+        // An entry can close a job, pay for it and retire it, so the other checkers also get the rows
+        // that it has recorded.
+        let complete = self.records.applied(first, commands, coverage)?;
+        let first = FirstApplication { after: complete.as_ref().unwrap_or(first.after), ..first };
         self.pay.applied(first)?;
         self.keys.applied(first, commands)?;
         outages::applied(first, commands)?;
@@ -94,7 +101,7 @@ impl Checks {
         let accepted: Vec<_> = commands.iter().filter(|of| of.done && is_new(of)).collect();
         self.disputes.applied(first, &accepted, coverage)?;
         self.pools.applied(first, &accepted, coverage)?;
-        self.verified.applied(first, &accepted, &self.pools, coverage)
+        self.verified.applied(first, &accepted, (&self.pools, &self.records), coverage)
     }
 
     /// Checks an entry that some node has already applied before.

@@ -71,10 +71,13 @@ pub enum Case {
     DeletedAfterDispute,
     EntryBackdated,
     UnknownLeaderDuringRecovery,
+    TileSealed,
+    JobRecalled,
+    JobAmended,
 }
 
 impl Case {
-    const ALL: [Self; 32] = [
+    const ALL: [Self; 35] = [
         Self::ProgramCompleted,
         Self::NoisyProgramCompleted,
         Self::WasmCompleted,
@@ -107,6 +110,9 @@ impl Case {
         Self::DeletedAfterDispute,
         Self::EntryBackdated,
         Self::UnknownLeaderDuringRecovery,
+        Self::TileSealed,
+        Self::JobRecalled,
+        Self::JobAmended,
     ];
 
     /// Returns the workload whose seeds must reach this case.
@@ -121,7 +127,11 @@ impl Case {
             | Self::MovedWhilePaused
             | Self::ClocksStopped
             | Self::DeletedAfterDispute => SeedWorkload::LanguageModels,
-            Self::EntryBackdated | Self::UnknownLeaderDuringRecovery => SeedWorkload::General,
+            Self::EntryBackdated
+            | Self::UnknownLeaderDuringRecovery
+            | Self::TileSealed
+            | Self::JobRecalled
+            | Self::JobAmended => SeedWorkload::General,
             _ => SeedWorkload::VerifiedJobs,
         }
     }

@@ -11,6 +11,7 @@ mod fuzz;
 mod keys;
 mod models;
 mod pools;
+mod records;
 mod renting;
 mod storage;
 

@@ -384,6 +384,7 @@ impl World {
     }
 
     fn begin(&mut self) {
+        self.schedule_request(SimulatedUsers::retire_at_once(START_MS), 1_500_000);
         for request in self.users.initial_requests(START_MS) {
             self.schedule_request(request, 1_500_000);
         }

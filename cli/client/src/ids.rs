@@ -1,16 +1,22 @@
 //! Resolves ids that users type: a full id, a unique prefix, or for jobs a name.
 
 use crate::{
-    Client, Error, JobState, Result, Signer, convert,
+    Client, Error, JobState, Result, Signer, ask, convert,
     format::{short_id, system_name},
+    jobs::{self, JobSearch},
 };
 use matrixai_proto::v1;
 
 /// The minimum number of hex digits in a prefix that abbreviates an id.
 pub const DIGITS_MIN: usize = 4;
 const DIGITS: usize = 40;
-/// An id prefix or a job name is matched against this many of the newest jobs.
-const JOBS_SEARCHED: u32 = 1_000;
+/// The number of the newest jobs with a name that are fetched first. If there are no more, no second
+/// request is needed to find the open ones.
+const NAMESAKES_FETCHED: u32 = 8;
+/// The greatest number of ids that the error for an ambiguous name lists.
+const NAMESAKES_LISTED: usize = 20;
+/// A coordinator that cannot look up a prefix is asked for this many of its newest jobs.
+const JOBS_LISTED: u32 = 1_000;
 /// An id prefix is matched against this many of the newest benchmark (drilling) work units.
 const UNITS_SEARCHED: u32 = 1_000;
 
@@ -62,11 +68,11 @@ impl IdKind {
 
 impl Client {
     /// Resolves a full id, a unique prefix or a name. Job names and holds are searched in the
-    /// account of `signer`.
+    /// account of `signer`, whose jobs also take precedence for a prefix.
     ///
     /// # Errors
     /// Fails with the name `not_found` if nothing matches, and with `ambiguous` if several objects
-    /// do.
+    /// do. If no job matches on a cluster that has lost records, the name is `data_loss`.
     pub async fn resolve_id(
         &self,
         kind: IdKind,
@@ -81,21 +87,81 @@ impl Client {
             let named = accounts.into_iter().find(|account| system_name(&account.id) == Some(text));
             return named.map_or_else(|| convert::id(text), |account| Ok(account.id));
         }
-        if let Some(signer) = signer.filter(|_| kind.is_job()) {
-            let jobs = self.list_jobs(self.own_account(signer).await?, JOBS_SEARCHED).await?;
-            if let Some(id) = select_by_name(kind, text, &jobs)? {
-                return Ok(id);
-            }
+        if kind.is_job() {
+            return self.resolve_job(kind, text, signer).await;
         }
-        if !is_prefix(text) {
-            let reason =
-                format!("none of your newest 1,000 jobs is called {text:?}, and it is not an id");
-            return Err(Error::usage(reason)
-                .with_hint(": `matrixai ps -a` lists them")
-                .named("not_found"));
+        // An offer or a rental that is still open may be older than the first page of all of them.
+        let open = match kind {
+            IdKind::Offer => self.list_offers(false).await?.into_iter().map(|row| row.id).collect(),
+            IdKind::Agreement => {
+                let agreements = self.list_orders(Vec::new(), false).await?.agreements;
+                agreements.into_iter().map(|row| row.id).collect()
+            }
+            _ => Vec::new(),
+        };
+        if let Ok(id) = unique_match(kind, text, open) {
+            return Ok(id);
         }
         unique_match(kind, text, list_ids(self, kind, signer).await?)
     }
+
+    /// Resolves a job's name, or else a prefix of its id.
+    async fn resolve_job(
+        &self,
+        kind: IdKind,
+        text: &str,
+        signer: Option<&Signer>,
+    ) -> Result<Vec<u8>> {
+        let (mut owner, mut is_incomplete) = (Vec::new(), false);
+        if let Some(signer) = signer {
+            owner = self.own_account(signer).await?;
+            let search = JobSearch::named(&owner, text, NAMESAKES_FETCHED);
+            let mut newest = self.search_jobs(&search).await?;
+            if newest.next.is_some() {
+                newest.jobs = jobs::merge(newest.jobs, self.open_jobs(&search).await?);
+            }
+            if let Some(id) = select_by_name(kind, text, &newest.jobs)? {
+                return Ok(id);
+            }
+            is_incomplete = newest.is_incomplete;
+        }
+        let mut ids = Vec::new();
+        if is_prefix(text) {
+            let request = v1::FindIdRequest { kind: "job".into(), digits: text.into(), owner };
+            match ask!(self, cluster_client::ClusterClient.find_id, request) {
+                Ok(reply) => ids = reply.ids,
+                Err(error) if error.name() == "data_loss" => is_incomplete = true,
+                Err(error) if error.name() == "unimplemented" => {
+                    ids = list_ids(self, kind, signer).await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        match unique_match(kind, text, ids) {
+            Err(error) if error.name() == "not_found" => Err(unknown_job(text, is_incomplete)),
+            found => found,
+        }
+    }
+}
+
+/// Builds the error for a text that is neither the name of a job nor a prefix of its id.
+fn unknown_job(text: &str, is_incomplete: bool) -> Error {
+    if is_incomplete {
+        let reason = format!(
+            "no job matches {text:?}, but the cluster has lost some of its records, which may have \
+             included that job"
+        );
+        return Error::refused(reason)
+            .with_hint(": check the spelling with `matrixai ps -a`, or ask the operators")
+            .named("data_loss");
+    }
+    let (as_id, listed) = match is_prefix(text) {
+        true => (format!("no job begins with {text}"), "your jobs"),
+        false => ("it is not an id".to_owned(), "them"),
+    };
+    Error::usage(format!("none of your jobs is called {text:?}, and {as_id}"))
+        .with_hint(format!(": `matrixai ps -a` lists {listed}"))
+        .named("not_found")
 }
 
 fn is_prefix(text: &str) -> bool {
@@ -104,16 +170,13 @@ fn is_prefix(text: &str) -> bool {
 
 async fn list_ids(client: &Client, kind: IdKind, signer: Option<&Signer>) -> Result<Vec<Vec<u8>>> {
     Ok(match kind {
-        IdKind::Job | IdKind::OpenJob => client
-            .list_jobs(Vec::new(), JOBS_SEARCHED)
-            .await?
-            .into_iter()
-            .map(|row| row.id)
-            .collect(),
+        IdKind::Job | IdKind::OpenJob => {
+            client.list_jobs(Vec::new(), JOBS_LISTED).await?.into_iter().map(|row| row.id).collect()
+        }
         IdKind::Machine => client.list_machines().await?.into_iter().map(|row| row.id).collect(),
         IdKind::Offer => client.list_offers(true).await?.into_iter().map(|row| row.id).collect(),
         IdKind::Order => client
-            .list_orders(Vec::new(), true)
+            .list_orders(Vec::new(), false)
             .await?
             .orders
             .into_iter()
@@ -158,7 +221,9 @@ fn select_by_name(kind: IdKind, name: &str, jobs: &[v1::Job]) -> Result<Option<V
     let open: Vec<&v1::Job> =
         named.iter().copied().filter(|job| !JobState::of(job).is_over()).collect();
     if open.len() > 1 {
-        let ids: Vec<String> = open.iter().map(|job| short_id(&job.id)).collect();
+        let mut ids: Vec<String> =
+            open.iter().take(NAMESAKES_LISTED).map(|job| short_id(&job.id)).collect();
+        ids.extend((open.len() > NAMESAKES_LISTED).then(|| "…".to_owned()));
         let (count, ids) = (open.len(), ids.join(", "));
         let reason = format!(
             "{count} of your unfinished jobs are called {name:?}: choose one by its id, {ids}"
@@ -188,11 +253,7 @@ fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> 
     match (found.next(), found.next()) {
         (Some(id), None) => Ok(id),
         (None, _) => {
-            let newest = if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) {
-                " of the newest 1,000"
-            } else {
-                ""
-            };
+            let newest = if kind == IdKind::Unit { " of the newest 1,000" } else { "" };
             let reason = format!("no {what}{newest} begins with {text}: give the full id");
             Err(Error::usage(reason).named("not_found"))
         }

@@ -13,10 +13,10 @@
 //! | Train a model | [`training`] |
 //! | Search for offers | [`market`] |
 //! | Sell and buy models, data and programs | [`catalog`] |
-//! | Find and follow a job | [`Client::resolve_id`], [`Client::follow`], [`JobState`] |
+//! | Find and follow a job | [`Client::resolve_id`], [`jobs`], [`Client::follow`], [`JobState`] |
 //! | Save and verify results | [`proof`], [`receipt`], [`model`] |
 //! | Use any other command or read | [`Client::submit_one`], [`ask!`], [`v1`], [`rpc`], [`transfer`] |
-//! | Parse and format values | [`convert`], [`duration`], [`format`](mod@format), [`money`], [`sizes`], [`text`] |
+//! | Parse and format values | [`convert`], [`duration`], [`format`](mod@format), [`moment`], [`money`], [`sizes`], [`text`] |
 //!
 //! # Conventions
 //!
@@ -47,9 +47,11 @@ mod follow;
 pub mod format;
 pub mod ids;
 pub mod inference;
+pub mod jobs;
 pub mod keys;
 pub mod market;
 pub mod model;
+pub mod moment;
 pub mod money;
 mod observer;
 pub mod proof;

@@ -181,6 +181,11 @@ impl Batch {
         })
     }
 
+    /// Returns the local time at which the batch was created, in ms since 1970.
+    pub(crate) fn created_ms(&self) -> u64 {
+        u64::try_from(self.manifest.created).unwrap_or(0).saturating_mul(1_000)
+    }
+
     /// Reads a batch from its directory.
     ///
     /// # Errors

@@ -154,6 +154,13 @@ impl Budget {
         !self.unconfirmed.is_empty()
     }
 
+    /// Returns the time of the oldest claim whose outcome is unknown, in ms.
+    pub(crate) fn oldest_claim_ms(&self) -> Option<u64> {
+        let earliest_expiry_ms =
+            self.unconfirmed.iter().map(|(_, expires_ms)| *expires_ms).min()?;
+        Some(earliest_expiry_ms.saturating_sub(UNCONFIRMED_MS))
+    }
+
     /// Forgets the claims that had expired at this time. Every job that they may have created must have
     /// been discovered and counted since.
     pub(crate) fn expire_claims(&mut self, now_ms: u64) {

@@ -470,7 +470,7 @@ impl Fleet {
 /// Returns a job, or `None` if the ledger does not have it.
 async fn find_job(buyer: &Buyer, job: &[u8]) -> Result<Option<v1::Job>> {
     match buyer.client.job(job).await {
-        Err(error) if error.name() == "not_found" => Ok(None),
+        Err(error) if ["not_found", "data_loss"].contains(&error.name()) => Ok(None),
         found => found.map(Some),
     }
 }

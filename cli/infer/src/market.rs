@@ -8,6 +8,7 @@ use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
+    jobs::{JobPage, JobSearch, merge},
     market::{OfferSearch, OfferedMachine, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
     money::units,
     training::{InputReader, language::Pretrained, split_speed},
@@ -27,8 +28,10 @@ const REPORT_GRACE_S: u32 = 2;
 const AT_ONCE_MAX: u64 = 16;
 /// The speed in operations per second that is assumed for a machine that has not been benchmarked.
 const SPEED_DEFAULT: u64 = 10_000_000_000;
-/// The maximum number of the account's jobs that are examined.
-const JOBS_MAX: u32 = 1_000;
+/// The number of the account's newest jobs that a search for a vault examines whatever their age.
+const NEWEST_JOBS: u32 = 1_000;
+/// A search by time starts this much earlier, in ms, because the local clock may have been wrong.
+const CLOCK_MARGIN_MS: u64 = 600_000;
 
 /// Opens a stream to the only task of a job, waiting for it to start.
 pub type Connector =
@@ -362,20 +365,31 @@ impl Buyer {
             .submit_one(&self.signer, Kind::CancelJob(v1::CancelJob { job: job.into() }))
             .await
         {
-            Err(error) if error.name() != "job_closed" => Err(error),
+            Err(error) if !["job_closed", "unknown_job"].contains(&error.name()) => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Returns the account's recent jobs with this vault, oldest first.
-    pub(crate) async fn jobs_of(&self, vault: &[u8; 16]) -> Result<Vec<v1::Job>> {
-        let mut jobs = self.client.list_jobs(self.account.clone(), JOBS_MAX).await?;
-        jobs.retain(|job| {
-            job.array
-                .as_ref()
-                .and_then(|of| of.custody.as_ref())
-                .is_some_and(|of| of.vault == vault)
-        });
+    /// Returns the account's jobs with this vault, oldest first. The result has every job that is open
+    /// or was submitted since `since_ms`, a time of the local clock, and may have older ones too.
+    pub(crate) async fn jobs_of(&self, vault: &[u8; 16], since_ms: u64) -> Result<Vec<v1::Job>> {
+        let has_vault = |job: &v1::Job| {
+            job.array.iter().flat_map(|array| &array.custody).any(|of| of.vault == vault)
+        };
+        let all = JobSearch::owned_by(&self.account);
+        let newest = JobSearch { limit: Some(NEWEST_JOBS), ..all.clone() };
+        let JobPage { mut jobs, next, .. } = self.client.search_jobs(&newest).await?;
+        if next.is_some() {
+            let local_ms = chrono::Utc::now().timestamp_millis().cast_unsigned();
+            let lag_ms = local_ms.saturating_sub(self.client.ledger_ms().await?);
+            let since_ms = since_ms.saturating_sub(lag_ms + CLOCK_MARGIN_MS);
+            if jobs.last().is_some_and(|oldest| oldest.submitted_ms >= since_ms) {
+                let recent = JobSearch { since_ms, ..all.clone() };
+                jobs = merge(self.client.search_jobs_where(&recent, has_vault).await?.jobs, jobs);
+            }
+            jobs = merge(jobs, self.client.open_jobs(&all).await?);
+        }
+        jobs.retain(has_vault);
         jobs.sort_by_key(|job| job.submitted_ms);
         Ok(jobs)
     }

@@ -94,7 +94,7 @@ impl<'a> BatchRun<'a> {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn latest_job(&self, batch: &Batch) -> Result<LatestJob> {
-        Ok(match self.buyer.jobs_of(&batch.pinned.vault).await?.last() {
+        Ok(match self.buyer.jobs_of(&batch.pinned.vault, batch.created_ms()).await?.last() {
             None => LatestJob::Absent,
             Some(job) if is_serving(job) => LatestJob::Absent,
             Some(job) if JobState::of(job).is_open() => LatestJob::Open,
@@ -118,7 +118,7 @@ impl<'a> BatchRun<'a> {
         progress: Option<&dyn Fn(&Batch)>,
     ) -> Result<bool> {
         let mut is_open = false;
-        for mut job in self.buyer.jobs_of(&batch.pinned.vault).await? {
+        for mut job in self.buyer.jobs_of(&batch.pinned.vault, batch.created_ms()).await? {
             let is_serving = is_serving(&job);
             if is_serving && JobState::of(&job).is_open() {
                 self.buyer.cancel(&job.id).await?;
@@ -331,7 +331,7 @@ impl<'a> BatchRun<'a> {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn totals(&self, batch: &Batch) -> Result<MarketTotals> {
-        let jobs = self.buyer.jobs_of(&batch.pinned.vault).await?;
+        let jobs = self.buyer.jobs_of(&batch.pinned.vault, batch.created_ms()).await?;
         let ids: Vec<Vec<u8>> = jobs.iter().map(|job| job.id.clone()).collect();
         let mut totals =
             MarketTotals { cost: self.buyer.committed(&ids).await?, ..MarketTotals::default() };

@@ -40,6 +40,17 @@ pub(crate) enum AdminCommand {
     },
     /// Set rate limits and quotas, for one account or as the network's default.
     Limits(LimitsArgs),
+    /// Set how long closed jobs stay in the coordinators' memory.
+    ///
+    /// Closed jobs, ended offers, settled rentals and deleted volumes retire into records on disk,
+    /// where every command still finds them. The oldest one retires as soon as any of the three limits
+    /// is reached, so a limit of 0 retires them at once. Omitted options keep their current values.
+    Retirement(RetirementArgs),
+    /// Set the budgets for the coordinators' state and log.
+    ///
+    /// An account that has used up a budget for state cannot create new work, but its reports,
+    /// payments and cancellations go on. Omitted options keep their current values.
+    Budgets(BudgetsArgs),
     /// Set the minimum balance that every account must keep.
     Minimum {
         /// Minimum balance, in MAI.
@@ -153,4 +164,42 @@ pub(crate) struct LimitsArgs {
     /// 10GiB; 0 means no limit. Default: the current quota.
     #[arg(long = "storage", alias = "storage-bytes", value_name = "SIZE", value_parser = sizes::bytes)]
     pub(crate) storage_bytes: Option<u64>,
+}
+
+#[derive(Debug, Default, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct RetirementArgs {
+    /// Time for which a closed job stays in memory, such as 1h; at most 30d.
+    #[arg(long = "after", value_name = "TIME", value_parser = duration::short_seconds)]
+    pub(crate) after_s: Option<u32>,
+    /// Maximum number of closed jobs in memory; at most 1,000,000.
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u32>,
+    /// Maximum total size of the closed jobs in memory, such as 16MiB; at most 1GiB.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) bytes: Option<u64>,
+}
+
+#[derive(Debug, Default, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct BudgetsArgs {
+    /// State that all accounts together may use, such as 2GiB; at least 64KiB.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) total_state: Option<u64>,
+    /// State that one account may use; 0 means no limit.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) account_state: Option<u64>,
+    /// Bytes that one key may add to the log in a day; 0 means no limit.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) daily_log: Option<u64>,
+    /// State that all unfunded accounts together may use; 0 means no limit.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) unfunded_state: Option<u64>,
+    /// Bytes that all unfunded accounts together may add to the log or upload in a day; 0 means no
+    /// limit.
+    #[arg(long, value_name = "SIZE", value_parser = sizes::bytes)]
+    pub(crate) unfunded_daily_log: Option<u64>,
+    /// Balance in MAI, including reserved money, from which an account counts as funded.
+    #[arg(long, value_name = "AMOUNT")]
+    pub(crate) funded_balance: Option<String>,
 }

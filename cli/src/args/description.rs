@@ -105,7 +105,7 @@ describe! {
     "Programs" {
         "run": S::Run(_) => SPENDS,
         "rent": S::Rent(_) => SPENDS,
-        "ps": S::Ps { .. } => CONNECTS,
+        "ps": S::Ps(_) => CONNECTS,
         "show": S::Show { .. } => CONNECTS,
         "logs": S::Logs(_) => CONNECTS,
         "ssh": S::Ssh(_) => CONNECTS,
@@ -120,7 +120,7 @@ describe! {
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
             | Job::Events { .. } | Job::Logs(_) | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
-            | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
+            | Job::Verify { .. } | Job::List(_) | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
         ) => CONNECTS,
         "volume": S::Volume(
             Volume::Create { .. } | Volume::List { .. } | Volume::Put { .. } | Volume::Get { .. }
@@ -245,7 +245,7 @@ describe! {
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
             | Admin::Stake { .. } | Admin::StoragePrice { .. } | Admin::Tolerate { .. }
-            | Admin::Outage { .. } | Admin::Pardon { .. }
+            | Admin::Outage { .. } | Admin::Pardon { .. } | Admin::Retirement(_) | Admin::Budgets(_)
             | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. }
         ) => CONNECTS,

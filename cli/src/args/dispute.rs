@@ -28,7 +28,7 @@ pub(crate) enum DisputeCommand {
         #[arg(long, value_name = "AMOUNT", default_value = "1")]
         max_bond: String,
     },
-    /// List the newest disputes, at most 200.
+    /// List disputes, newest first, in pages of 200.
     List {
         /// List only the disputes of this job (its id, a unique prefix of the id, or its name).
         #[arg(long)]
@@ -39,6 +39,9 @@ pub(crate) enum DisputeCommand {
         /// List only the disputes about your jobs and your machines.
         #[arg(long)]
         mine: bool,
+        /// Continue the list at the cursor that its previous page has printed.
+        #[arg(long)]
+        cursor: Option<String>,
     },
     /// Explain a dispute: who claimed what, which step was recomputed, and who pays.
     Show {

@@ -1,5 +1,6 @@
 //! Arguments of the `job` subcommands and of `run`, `logs` and `fetch`.
 
+use super::JobListArgs;
 use clap::{
     ArgGroup, Args, Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
@@ -174,17 +175,7 @@ pub(crate) enum JobCommand {
         sample: u32,
     },
     /// List jobs, newest first.
-    List {
-        /// List only your own jobs.
-        #[arg(long)]
-        mine: bool,
-        /// List only jobs in this state.
-        #[arg(long, value_parser = ["waiting", "held", "scheduled", "running", "completed", "seeding", "training", "challenging", "verifying", "settled", "failed", "cancelled", "expired", "rejected"])]
-        state: Option<String>,
-        /// Number of most recent jobs to examine, at most 1,000.
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-        limit: u32,
-    },
+    List(JobListArgs),
 }
 
 #[derive(Debug, Args)]

@@ -96,6 +96,9 @@ pub(crate) enum OfferCommand {
         /// Include withdrawn and expired offers, newest first.
         #[arg(long)]
         all: bool,
+        /// Continue the list at the cursor that its previous page has printed.
+        #[arg(long, requires = "all")]
+        cursor: Option<String>,
     },
     /// Alias of `machine revoke`, which revokes the machine itself. To end only an offer, use
     /// `offer withdraw`.
@@ -223,6 +226,9 @@ pub(crate) enum OrderCommand {
         /// Include closed agreements.
         #[arg(long)]
         all: bool,
+        /// Continue the list at the cursor that its previous page has printed.
+        #[arg(long)]
+        cursor: Option<String>,
     },
 }
 

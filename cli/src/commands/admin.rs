@@ -1,6 +1,8 @@
 //! The `admin` subcommands. Every change is a proposal in the log, which is executed once enough
 //! administrators have approved it. If the threshold is one, the proposal is executed immediately.
 
+mod history;
+
 use super::{CliContext, drill, power};
 use crate::{
     args::{AdminCommand, LimitsArgs, MoneyActionArgs},
@@ -122,6 +124,14 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             .await
         }
         AdminCommand::Limits(args) => propose(context, limits(context, args).await?).await,
+        AdminCommand::Retirement(args) => {
+            let policy = context.client().await?.policy().await?;
+            propose(context, history::set_retirement(&policy, &args)?).await
+        }
+        AdminCommand::Budgets(args) => {
+            let policy = context.client().await?.policy().await?;
+            propose(context, history::set_budgets(&policy, &args)?).await
+        }
         AdminCommand::Issue(MoneyActionArgs { amount, reference, yes }) => {
             let amount = parse_mai(&amount)?.to_string();
             propose_payment(
@@ -247,7 +257,7 @@ async fn limits(context: &CliContext, args: LimitsArgs) -> Result<admin_action::
 async fn list(context: &CliContext) -> Result<()> {
     let policy = context.client().await?.policy().await?;
     let ids = |ids: &[Vec<u8>]| ids.iter().map(hex::encode).collect::<Vec<_>>();
-    let value = json!({
+    let mut value = json!({
         "threshold": policy.admin_threshold, "admins": ids(&policy.admins), "operators": ids(&policy.operators),
         "auditors": ids(&policy.auditors), "fee_bp": policy.fee_bp, "minimum_balance": policy.minimum_balance,
         "on_disagreement": policy.on_disagreement,
@@ -262,12 +272,13 @@ async fn list(context: &CliContext) -> Result<()> {
         }).collect::<Vec<_>>(),
         "proposals": policy.proposals.iter().map(proposal_value).collect::<Vec<_>>(),
     });
+    history::add_fields(&mut value, &policy);
     output::show(context.format, &value, || {
         let limits = policy.limits.unwrap_or_default();
         let mut text = format!(
             "{} of {} admins must approve; {} operators, {} auditors\nfee {} basis points, \
              minimum balance {} MAI, stake per machine {} MAI, rules version {}\nlimits: \
-             {}\npower: {}\noutage allowed in a dispute: {}\nstorage: {} MAI per GiB and day\n\n",
+             {}\npower: {}\noutage allowed in a dispute: {}\nstorage: {} MAI per GiB and day\n{}\n",
             policy.admin_threshold,
             policy.admins.len(),
             policy.operators.len(),
@@ -280,6 +291,7 @@ async fn list(context: &CliContext) -> Result<()> {
             power::describe(policy.power.as_ref()),
             format_exact(policy.dispute_outage_s.into()),
             wire_mai(if policy.storage_price.is_empty() { "0" } else { &policy.storage_price }),
+            history::lines(&policy),
         );
         let nodes: Vec<Vec<String>> = policy
             .nodes
@@ -422,6 +434,8 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::SetStoragePrice(c)) => {
             format!("storage at {} MAI per GiB and day", wire_mai(&c.amount))
         }
+        Some(Action::SetRetirement(c)) => history::describe_retirement(c),
+        Some(Action::SetBudgets(c)) => history::describe_budgets(c),
         Some(Action::SetStake(c)) => {
             format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))
         }

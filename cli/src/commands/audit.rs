@@ -5,16 +5,16 @@ mod dispute;
 pub(super) mod live;
 pub(super) mod replay;
 
-use super::CliContext;
+use super::{CliContext, paging};
 use crate::{
     args::{AuditArgs, AuditCommand},
     output, result,
 };
-use matrixai_client::{Client, Error, Result, ask, money::units};
+use matrixai_client::{Client, Error, Result, ask, jobs::JobSearch, money::units};
 use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::{Value, json};
-use std::{fs, io::Write as _, path::Path};
+use std::{collections::BTreeSet, fs, io::Write as _, path::Path};
 
 pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
     let out = match args.verb {
@@ -48,24 +48,37 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
     write(folder, "genesis.bin", &genesis.genesis)?;
     let accounts = client.list_accounts().await?;
     write_json(folder, "accounts.json", accounts_value(&accounts))?;
-    let listed = ask!(
-        client,
-        jobs_client::JobsClient.list_jobs,
-        v1::ListJobsRequest { limit: 1000, ..Default::default() }
-    )?
-    .jobs;
-    let mut jobs = Vec::new();
-    for job in &listed {
-        // The job list omits rounds and replays, so each job is fetched in full.
-        jobs.push(client.job(&job.id).await?);
-    }
-    write_json(folder, "jobs.json", jobs.iter().map(job_value).collect())?;
+    write_json(folder, "jobs.json", all_jobs(client).await?)?;
     let mut statements = Vec::new();
     for row in &accounts.accounts {
         statements.extend(statement(client, &row.id).await?);
     }
     write_json(folder, "movements.json", Value::Array(statements))?;
     export_log(client, folder, accounts.index).await
+}
+
+/// Renders every job of the cluster, newest first.
+async fn all_jobs(client: &Client) -> Result<Value> {
+    const PAGE: u32 = 1_000;
+    let mut search = JobSearch { limit: Some(PAGE), ..JobSearch::default() };
+    let (mut values, mut seen, mut is_incomplete) = (Vec::new(), BTreeSet::new(), false);
+    loop {
+        let page = client.search_jobs(&search).await?;
+        is_incomplete |= page.is_incomplete;
+        for job in page.jobs {
+            // An older coordinator repeats a job on the next page if another one was submitted.
+            if seen.insert(job.id.clone()) {
+                // The job list omits rounds and replays, so each job is fetched in full.
+                values.push(job_value(&client.job(&job.id).await?));
+            }
+        }
+        let Some(next) = page.next else { break };
+        search.cursor = next;
+    }
+    if is_incomplete {
+        paging::warn_of_lost_records();
+    }
+    Ok(Value::Array(values))
 }
 
 fn write_json(folder: &Path, name: &str, value: Value) -> Result<()> {

@@ -2,12 +2,12 @@
 
 use super::{CliContext, snapshot};
 use crate::{
-    args::{BackupArgs, RestoreArgs, SnapshotCommand},
+    args::{BackupArgs, RestoreArgs},
     keys, output,
 };
 use matrixai_client::{Error, Result, format::count};
 use matrixai_coordinator::backup::{
-    BackupError,
+    BackupError, SnapshotSummary,
     full::{self, Backup},
 };
 use std::path::{Path, PathBuf};
@@ -22,8 +22,9 @@ pub(super) async fn save(context: &CliContext, args: BackupArgs) -> Result<()> {
     let begin = move || Backup::begin(&data, &target, link_to.as_deref(), &cluster_id);
     let backup = blocking(ACTION, begin).await?;
     snapshot::download(&client, snapshot::Backup::begin(&backup.snapshot(), false)?).await?;
-    snapshot::show(context, &blocking(ACTION, || backup.finish()).await?, "saved:");
-    warn_of_missing_statements(&directory);
+    let summary = blocking(ACTION, || backup.finish()).await?;
+    snapshot::show(context, &summary, "saved:");
+    warn_of_gaps(&directory, &summary);
     output::note(
         "The backup holds this coordinator's private keys and users' files. Keep it secret.",
     );
@@ -48,7 +49,7 @@ pub(super) async fn restore(context: &CliContext, args: RestoreArgs) -> Result<(
             output::note(&format!("WARNING: {damage}. Prefer another backup if you have one."));
         }
     }
-    warn_of_missing_statements(&backup);
+    warn_of_gaps(&backup, &snapshot::inspect_file(&backup.join(full::SNAPSHOT)).await?);
     if own.is_none() {
         output::note("A node key supplies no certificate, so give the member its own again.");
     }
@@ -62,9 +63,10 @@ pub(super) async fn inspect(context: &CliContext, backup: &Path) -> Result<()> {
     if let Some(damage) = damage(backup.to_owned()).await? {
         return Err(Error::refused(damage));
     }
-    warn_of_missing_statements(backup);
-    let file = backup.join(full::SNAPSHOT);
-    snapshot::run(context, SnapshotCommand::Inspect { file }).await
+    let summary = snapshot::inspect_file(&backup.join(full::SNAPSHOT)).await?;
+    warn_of_gaps(backup, &summary);
+    snapshot::show(context, &summary, "holds");
+    Ok(())
 }
 
 /// Describes the files of a backup that are missing or changed, if there are any.
@@ -76,7 +78,17 @@ async fn damage(backup: PathBuf) -> Result<Option<String>> {
     }))
 }
 
-fn warn_of_missing_statements(backup: &Path) {
+/// Warns if a backup lacks records or statements that its snapshot covers.
+fn warn_of_gaps(backup: &Path, summary: &SnapshotSummary) {
+    match full::missing_tiles(backup, summary) {
+        Ok(0) => {}
+        Ok(tiles) => output::note(&format!(
+            "WARNING: this backup lacks {} with records of retired jobs. Restore from the backup of \
+             a member whose `matrixai_record_tiles_missing` is 0.",
+            count(tiles, "tile")
+        )),
+        Err(error) => output::note(&format!("WARNING: {error}")),
+    }
     match full::statements_from(backup) {
         Ok(0) => {}
         Ok(index) => output::note(&format!(

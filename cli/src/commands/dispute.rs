@@ -3,9 +3,9 @@
 mod open;
 mod play;
 
-use super::CliContext;
+use super::{CliContext, paging};
 use crate::{args::DisputeCommand, output};
-use matrixai_client::{Result, format::short_id, ids::IdKind};
+use matrixai_client::{Result, ask, format::short_id, ids::IdKind};
 use matrixai_proto::v1;
 use matrixai_views::DisputeView;
 use serde_json::json;
@@ -16,7 +16,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: DisputeCommand) -> Res
         DisputeCommand::Reopen { dispute, files, max_bond } => {
             open::reopen(context, &dispute, &files, &max_bond).await
         }
-        DisputeCommand::List { job, machine, mine } => list(context, job, machine, mine).await,
+        DisputeCommand::List { job, machine, mine, cursor } => {
+            list(context, job, machine, mine, paging::decode(cursor.as_deref())?).await
+        }
         DisputeCommand::Show { dispute } => {
             let dispute = DisputeView::from(&context.client().await?.dispute(&dispute).await?);
             output::show(context.format, &json!(dispute), || describe(&dispute));
@@ -30,8 +32,10 @@ async fn list(
     job: Option<String>,
     machine: Option<String>,
     mine: bool,
+    cursor: Vec<u8>,
 ) -> Result<()> {
-    let (client, mut request) = (context.client().await?, v1::ListDisputesRequest::default());
+    let (client, mut request) =
+        (context.client().await?, v1::ListDisputesRequest { cursor, ..Default::default() });
     if let Some(job) = job {
         request.job = context.resolve_id(IdKind::Job, &job).await?;
     }
@@ -41,7 +45,8 @@ async fn list(
     if mine {
         request.account = client.own_account(&context.signer()?).await?.to_vec();
     }
-    let disputes = client.disputes(request).await?;
+    let v1::ListDisputesReply { disputes, next_cursor, .. } =
+        ask!(client, jobs_client::JobsClient.list_disputes, request)?;
     let views: Vec<DisputeView> = disputes.iter().map(Into::into).collect();
     output::show(context.format, &json!(views), || {
         if views.is_empty() {
@@ -67,6 +72,7 @@ async fn list(
         let rows: Vec<_> = disputes.iter().zip(&views).map(row).collect();
         output::table(&["dispute", "job", "subject", "defender", "challenger", "state"], &rows)
     });
+    paging::print_next("disputes", &hex::encode(next_cursor));
     Ok(())
 }
 

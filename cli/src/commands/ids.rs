@@ -32,7 +32,7 @@ async fn resolve_job_without_key(
 ) -> Result<Vec<u8>> {
     match client.resolve_id(kind, text, None).await {
         Err(error) if error.name() == "not_found" => Err(Error::usage(format!(
-            "{text:?} is not the id of a recent job, and a job's name cannot be looked up without \
+            "{text:?} is not the id of a job, and a job's name cannot be looked up without \
              your key: {cause:#}"
         ))
         .named("not_found")),

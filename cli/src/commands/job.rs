@@ -236,9 +236,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             print_receipt(context, &client, &client.with_bundle_fields(job).await).await
         }
         JobCommand::Verify { job, sample } => verify(context, &job, sample).await,
-        JobCommand::List { mine, state, limit } => {
-            listing::list(context, mine, state.as_deref(), limit).await
-        }
+        JobCommand::List(args) => listing::list(context, args).await,
     }
 }
 

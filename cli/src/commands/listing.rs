@@ -1,65 +1,134 @@
 //! Lists of jobs: `ps` and `job list`.
 
-use super::{CliContext, checkpoint::age, progress::displayed_state};
-use crate::{output, result};
+use super::{CliContext, checkpoint::age, paging, progress::displayed_state};
+use crate::{
+    args::{JobFilterArgs, JobListArgs, PsArgs},
+    output, result,
+};
 use futures::{StreamExt as _, stream};
 use matrixai_client::{
-    Client, JobState, Result,
+    Client, Error, Result,
     format::{bytes, short_id},
+    ids::IdKind,
+    jobs::{JobPage, JobSearch},
 };
 use matrixai_proto::v1;
 use matrixai_views::{self as views, ModelJob, Workspace};
 use serde_json::Value;
 
-/// The maximum number of jobs that a coordinator returns in one listing.
-const LISTED_MAX: u32 = 1_000;
+/// The default number of jobs on a page of `ps --all`.
+const PS_LIMIT: u32 = 1_000;
 /// The number of bundles that are downloaded at once.
 const BUNDLE_CONCURRENCY: usize = 8;
 
-/// Implements `ps`: lists the signing account's unfinished jobs, or all of them.
-pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
+/// Implements `ps`: lists all unfinished jobs of the signing account, or a page of all its jobs.
+pub(crate) async fn ps(context: &CliContext, args: PsArgs) -> Result<()> {
+    let PsArgs { all, filter, limit } = args;
     let client = context.client().await?;
     let owner = client.own_account(&context.signer()?).await?;
-    let mut jobs = client.list_jobs(owner.clone(), LISTED_MAX).await?;
-    jobs.retain(|job| all || !JobState::of(job).is_over());
-    if jobs.is_empty() && !all {
-        output::hint(
-            "none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones",
-        );
+    if all || limit.is_some() || filter.state.is_some() || filter.cursor.is_some() {
+        let page = find(&client, &owner, &filter, limit.unwrap_or(PS_LIMIT)).await?;
+        let next = show_page(context, &client, page, &owner, false).await?;
+        paging::print_next("jobs", &next);
+        return Ok(());
+    }
+    let jobs = client.open_jobs(&search_of(&client, &owner, &filter).await?).await?;
+    if jobs.is_empty() {
+        let is_filtered = filter.name.is_some() || filter.since.or(filter.until).is_some();
+        output::hint(match is_filtered {
+            true => "none of your running or waiting jobs matches: -a also searches finished ones",
+            false => {
+                "none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones"
+            }
+        });
     }
     show(context, &client, &read_commands(&client, jobs, &owner).await, None).await
 }
 
-/// Implements `job list`.
-pub(crate) async fn list(
-    context: &CliContext,
-    mine: bool,
-    state: Option<&str>,
-    limit: u32,
-) -> Result<()> {
+/// Implements `show` without a job, which lists the first page of `ps --all`.
+pub(crate) async fn overview(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let owner = match context.signer() {
+    let owner = client.own_account(&context.signer()?).await?;
+    let page = find(&client, &owner, &JobFilterArgs::default(), PS_LIMIT).await?;
+    let next = show_page(context, &client, page, &owner, false).await?;
+    paging::print_next_of(["ps", "-a"].map(str::to_owned), "jobs", &next);
+    Ok(())
+}
+
+/// Implements `job list`.
+pub(crate) async fn list(context: &CliContext, args: JobListArgs) -> Result<()> {
+    let client = context.client().await?;
+    let me = match context.signer() {
         Ok(signer) => client.own_account(&signer).await?,
-        Err(error) if mine => return Err(error),
+        Err(error) if args.mine => return Err(error),
         Err(_) => Vec::new(),
     };
-    // Search further back when filtering, because a waiting job may be older than many closed ones.
-    let examined = if state.is_some() { LISTED_MAX.max(limit) } else { limit };
-    let mut jobs =
-        client.list_jobs(if mine { owner.clone() } else { Vec::new() }, examined).await?;
-    if state.is_some() && jobs.len() >= examined as usize {
-        output::hint(&format!("only the newest {examined} jobs were searched"));
+    let owner = match &args.owner {
+        Some(owner) => context.resolve_id(IdKind::Account, owner).await?,
+        None if args.mine => me.clone(),
+        None => Vec::new(),
+    };
+    let page = find(&client, &owner, &args.filter, args.limit).await?;
+    paging::print_next("jobs", &show_page(context, &client, page, &me, true).await?);
+    Ok(())
+}
+
+/// Converts the options for the name, the times and the cursor to a search.
+async fn search_of(client: &Client, owner: &[u8], filter: &JobFilterArgs) -> Result<JobSearch> {
+    let mut search = JobSearch {
+        name: filter.name.clone().unwrap_or_default(),
+        cursor: filter.cursor.clone().unwrap_or_default(),
+        ..JobSearch::owned_by(owner)
+    };
+    if filter.since.or(filter.until).is_some() {
+        let now_ms = client.ledger_ms().await?;
+        search.since_ms = filter.since.map_or(0, |since| since.to_ms(now_ms));
+        search.until_ms = filter.until.map(|until| until.to_ms(now_ms));
+    }
+    if search.until_ms.is_some_and(|until_ms| until_ms < search.since_ms) {
+        return Err(Error::usage("--until is earlier than --since, so no job can match")
+            .with_hint(": a duration counts back from now, as in `--since 7d --until 1d`"));
+    }
+    Ok(search)
+}
+
+/// Fetches one page of the jobs that match the options.
+async fn find(
+    client: &Client,
+    owner: &[u8],
+    filter: &JobFilterArgs,
+    limit: u32,
+) -> Result<JobPage> {
+    let mut search = JobSearch { limit: Some(limit), ..search_of(client, owner, filter).await? };
+    let state = filter.state.as_deref();
+    match state {
+        // The ledger does not have these states in the sense in which the list shows them.
+        Some("waiting" | "held") => search.only_open = true,
+        _ => state.unwrap_or_default().clone_into(&mut search.state),
     }
     // A running job without a machine matches both "running" and "waiting"; a held job matches
     // neither.
-    jobs.retain(|job| {
+    let has_state = |job: &v1::Job| {
         let shown = displayed_state(job);
         state.is_none_or(|state| shown == state || shown != "held" && job.state == state)
-    });
-    if limit > 0 {
-        jobs.truncate(limit as usize);
+    };
+    client.search_jobs_where(&search, has_state).await
+}
+
+/// Prints a page for the account `me`, and returns the next page's cursor, which is empty at the end.
+async fn show_page(
+    context: &CliContext,
+    client: &Client,
+    page: JobPage,
+    me: &[u8],
+    shows_owners: bool,
+) -> Result<String> {
+    let jobs = read_commands(client, page.jobs, me).await;
+    show(context, client, &jobs, shows_owners.then_some(me)).await?;
+    if page.is_incomplete {
+        paging::warn_of_lost_records();
     }
-    show(context, &client, &read_commands(&client, jobs, &owner).await, Some(&owner)).await
+    Ok(page.next.map(|cursor| cursor.to_string()).unwrap_or_default())
 }
 
 /// Reads the bundles of the owner's interactive jobs, which tell `run -it` from a workspace.

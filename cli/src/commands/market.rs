@@ -6,7 +6,7 @@ pub(crate) mod display;
 mod explain_offer;
 pub(super) mod list;
 
-use super::{CliContext, order, revoke};
+use super::{CliContext, order, paging, revoke};
 use crate::{
     args::{MarketCommand, OfferCommand},
     confirm, output,
@@ -98,14 +98,16 @@ pub(crate) async fn offer(context: &CliContext, subcommand: OfferCommand) -> Res
         OfferCommand::Revoke(args) => revoke::run(context, args).await,
         OfferCommand::Suggest { machine } => suggest(context, &machine).await,
         OfferCommand::Explain { offer } => explain_offer::explain(context, &offer).await,
-        OfferCommand::List { mine, all } => offers(context, mine, all).await,
+        OfferCommand::List { mine, all, cursor } => {
+            offers(context, mine, all, paging::decode(cursor.as_deref())?).await
+        }
     }
 }
 
 /// Withdraws an offer, identified by its own id or its machine's, and mentions any rental that
 /// continues.
 async fn withdraw(context: &CliContext, named: &str) -> Result<()> {
-    let (offers, digits) = (own_offers(context, false).await?, named.to_ascii_lowercase());
+    let (offers, digits) = (own_offers(context).await?, named.to_ascii_lowercase());
     let of_machine: Vec<_> =
         offers.iter().filter(|offer| hex::encode(&offer.machine).starts_with(&digits)).collect();
     let id = match (context.resolve_id(IdKind::Offer, named).await, of_machine.as_slice()) {
@@ -160,7 +162,7 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let own = own_machine().await.unwrap_or_default();
     let stake = own.and_then(|row| optional_amount(&row.stake)).filter(|stake| stake != "0");
     let of_machine = |other: &&v1::Offer| other.machine == machine && hex::encode(&other.id) != id;
-    let offers = own_offers(context, false).await.unwrap_or_default();
+    let offers = own_offers(context).await.unwrap_or_default();
     let others = offers.iter().filter(of_machine).count();
     let rented =
         offers.iter().any(|offer| hex::encode(&offer.id) == id && offer.status == "rented");
@@ -210,17 +212,17 @@ fn optional_mai(text: Option<String>) -> Result<String> {
         .unwrap_or_default())
 }
 
-/// Fetches the signing account's open and rented offers, or with `all` also the ended ones.
-async fn own_offers(context: &CliContext, all: bool) -> Result<Vec<v1::Offer>> {
+/// Fetches the signing account's open and rented offers.
+async fn own_offers(context: &CliContext) -> Result<Vec<v1::Offer>> {
     let client = context.client().await?;
     let mut offers = client.offers_of(client.own_account(&context.signer()?).await?, true).await?;
-    offers.retain(|offer| all || matches!(offer.status.as_str(), "open" | "rented"));
+    offers.retain(|offer| matches!(offer.status.as_str(), "open" | "rented"));
     Ok(offers)
 }
 
 async fn own_offer(context: &CliContext, offer: &str) -> Result<v1::Offer> {
     let id = context.resolve_id(IdKind::Offer, offer).await?;
-    let found = own_offers(context, false).await?.into_iter().find(|offer| offer.id == id);
+    let found = own_offers(context).await?.into_iter().find(|offer| offer.id == id);
     found.ok_or_else(|| Error::refused(format!("this account has no open offer {offer}")))
 }
 
@@ -259,14 +261,17 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
     Ok(())
 }
 
-async fn offers(context: &CliContext, mine: bool, all: bool) -> Result<()> {
-    let offers = if mine {
-        own_offers(context, all).await?
+async fn offers(context: &CliContext, mine: bool, all: bool, cursor: Vec<u8>) -> Result<()> {
+    let v1::ListOffersReply { offers, next_cursor } = if mine && !all {
+        v1::ListOffersReply { offers: own_offers(context).await?, next_cursor: Vec::new() }
     } else {
-        context.client().await?.list_offers(all).await?
+        let client = context.client().await?;
+        let owner = if mine { client.own_account(&context.signer()?).await? } else { Vec::new() };
+        client.offers_page(owner, all, cursor).await?
     };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();
     output::show(context.format, &Value::Array(values), || offers_table(&offers));
+    paging::print_next("offers", &hex::encode(next_cursor));
     Ok(())
 }
 

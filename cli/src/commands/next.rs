@@ -7,14 +7,12 @@ use matrixai_client::{
     array::RENTERS,
     ask,
     format::short_id,
+    jobs::JobSearch,
     money::{mai, units},
 };
 use matrixai_proto::v1;
 use serde_json::json;
 use std::collections::BTreeSet;
-
-/// The number of most recent jobs that are searched for a waiting one.
-const JOBS_SEARCHED: u32 = 100;
 
 /// The facts about the user's account on which the advice is based.
 #[derive(Debug, Default)]
@@ -72,16 +70,12 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     };
     let plans = client.preview_placement(&account.id, vec![probe]).await.unwrap_or_default();
     let lacks_machine = plans.first().is_some_and(|plan| plan.fit == 0);
-    let request = v1::ListJobsRequest {
-        owner: account.id.clone(),
-        limit: JOBS_SEARCHED,
-        ..Default::default()
-    };
-    let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
-    let mut waits = None;
-    if let Some(job) = jobs.iter().find(|job| {
+    let search = JobSearch { only_open: true, limit: Some(1), ..JobSearch::owned_by(&account.id) };
+    let is_waiting = |job: &v1::Job| {
         JobState::of(job).is_open() && matches!(displayed_state(job), "waiting" | "held")
-    }) {
+    };
+    let mut waits = None;
+    if let Some(job) = client.search_jobs_where(&search, is_waiting).await?.jobs.first() {
         let reason = match &job.array {
             Some(_) => {
                 client.explain_array(&v1::ExplainArrayRequest { job: job.id.clone() }).await?.reason

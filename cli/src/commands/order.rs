@@ -5,6 +5,7 @@ mod ending;
 use super::{
     CliContext,
     market::capabilities::{self, Capabilities},
+    paging,
 };
 use crate::{
     args::{OrderArgs, OrderCommand},
@@ -104,7 +105,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
             renewed.map_err(|error| crate::error::blame_option(error, &[option]))
         }
         OrderCommand::Explain { order } => explain(context, &order).await,
-        OrderCommand::List { everybody, all } => list(context, everybody, all).await,
+        OrderCommand::List { everybody, all, cursor } => {
+            list(context, everybody, all, paging::decode(cursor.as_deref())?).await
+        }
     }
 }
 
@@ -332,13 +335,18 @@ pub(crate) fn orders_table(rows: &[Vec<String>]) -> String {
 const ORDER_COLUMNS: [&str; 7] =
     ["order", "for", "machines", "MAI/h", "total MAI", "rent", "where"];
 
-async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
+async fn list(context: &CliContext, everybody: bool, all: bool, cursor: Vec<u8>) -> Result<()> {
     let client = context.client().await?;
     let account = match everybody {
         true => Vec::new(),
         false => client.own_account(&context.signer()?).await?,
     };
-    let reply = client.list_orders(account, all).await?;
+    let request = v1::ListOrdersRequest { account, all, cursor, limit: 0 };
+    let mut reply = ask!(client, market_client::MarketClient.list_orders, request.clone())?;
+    if !request.cursor.is_empty() {
+        // The first page has listed the waiting orders.
+        reply.orders.clear();
+    }
     let offline = offline_machines(&client, &reply.agreements).await?;
     let is_offline = |row: &v1::Agreement| is_active(row) && offline.contains(&row.machine);
     let agreement = |row: &v1::Agreement| {
@@ -371,6 +379,7 @@ async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
             .map(|head| (head, head));
         format!("{}\n{}", orders_table(&orders), output::table_by(&head, &agreements, &first))
     });
+    paging::print_next("agreements", &hex::encode(&reply.next_cursor));
     Ok(())
 }
 

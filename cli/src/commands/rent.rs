@@ -12,6 +12,7 @@ use matrixai_client::{
     duration::format_approx,
     format::short_id,
     ids::IdKind,
+    jobs::JobSearch,
     money::parse_mai,
 };
 use matrixai_proto::v1;
@@ -22,8 +23,8 @@ use std::{io::IsTerminal as _, path::Path, process::ExitCode};
 /// The grace period of a workspace that keeps a directory, in seconds. With the ledger's time for
 /// storing outputs, it gives the final save five minutes. The rental ends as soon as that is done.
 const SAVING_GRACE_S: u64 = 270;
-/// The number of the account's newest jobs that are searched for an earlier use of a name.
-const JOBS_SEARCHED: u32 = 1_000;
+/// The number of the newest jobs with a workspace's name that are searched for a save.
+const JOBS_SEARCHED: u32 = 100;
 
 /// Implements `rent --image IMAGE`.
 pub(crate) async fn run(context: &CliContext, args: RentArgs) -> Result<ExitCode> {
@@ -237,7 +238,8 @@ async fn has_saved_files(client: &Client, job: &v1::Job) -> Result<bool> {
 /// Adds a remedy to the error for a job without saved files. A name means the newest job that has
 /// it, so the user may have meant an earlier one.
 async fn with_remedy(client: &Client, job: &v1::Job, error: Error) -> Error {
-    let jobs = client.list_jobs(job.owner.clone(), JOBS_SEARCHED).await.unwrap_or_default();
+    let search = JobSearch::named(&job.owner, &job.name, JOBS_SEARCHED);
+    let jobs = client.search_jobs(&search).await.unwrap_or_default().jobs;
     for other in jobs.iter().filter(|other| other.name == job.name && other.id != job.id) {
         if client.job(&other.id).await.is_ok_and(|other| newest_save(&other).is_some()) {
             return error.with_hint(format!(

@@ -46,7 +46,14 @@ pub(super) fn check_confirmed(lose_later_entries: bool) -> Result<()> {
 async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     // Check the backup's destination before the coordinator spends time on a snapshot.
     let backup = Backup::begin(file, force)?;
-    show(context, &download(&context.client().await?, backup).await?, "saved:");
+    let summary = download(&context.client().await?, backup).await?;
+    show(context, &summary, "saved:");
+    if summary.record_tiles > 0 {
+        output::note(
+            "A snapshot does not contain the records of retired jobs. `matrixai cluster backup` \
+             saves them too.",
+        );
+    }
     Ok(())
 }
 
@@ -124,7 +131,7 @@ fn check_destination(destination: &Path, force: bool) -> Result<()> {
     }
 }
 
-async fn inspect_file(file: &Path) -> Result<SnapshotSummary> {
+pub(super) async fn inspect_file(file: &Path) -> Result<SnapshotSummary> {
     let file = file.to_owned();
     let result = spawn_blocking(move || backup::inspect(&file)).await;
     let result = result.map_err(|error| Error::local("read the snapshot", error))?;
@@ -138,11 +145,18 @@ async fn restore(
     node_key: &Path,
 ) -> Result<()> {
     let key = keys::read(node_key)?;
-    let folder = data.display().to_string();
+    let (folder, has_records) =
+        (data.display().to_string(), inspect_file(&file).await?.record_tiles > 0);
     let restored = spawn_blocking(move || backup::restore(&file, &data, &key)).await;
     let restored = restored.map_err(|error| Error::local("restore", error))?;
     let node = restored.map_err(|error| Error::local("restore", error))?;
     show_restored(context, node, &folder);
+    if has_records {
+        output::note(&format!(
+            "WARNING: a snapshot does not contain the records of retired jobs. Copy the `*.tiles` \
+             files from a member's `records` directory to {folder}/records/import, or those jobs are lost."
+        ));
+    }
     Ok(())
 }
 

@@ -5,7 +5,10 @@ mod screen;
 
 use super::CliContext;
 use crate::output::{self, Format};
-use matrixai_client::{Client, Error, JobState, Result, ask};
+use matrixai_client::{
+    Client, Error, JobState, Result, ask,
+    jobs::{self, JobSearch},
+};
 use matrixai_proto::v1;
 use matrixai_views::Workspace;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
@@ -22,7 +25,7 @@ use tokio::sync::mpsc;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of cluster events that the screen keeps for scrolling.
 const EVENTS_MAX: usize = 500;
-/// The number of jobs that are requested from the cluster for the screen's job list.
+/// The screen lists this many of the newest jobs, and as many of the newest open ones.
 const JOBS_LISTED: u32 = 200;
 /// The event list initially starts this many log entries before the newest one.
 const ENTRIES_BACK: u64 = 2_000;
@@ -150,8 +153,13 @@ impl ClusterView {
         };
         self.machines
             .sort_by_key(|machine| (rank(machine), std::cmp::Reverse(screen::speed(machine))));
-        let request = v1::ListJobsRequest { limit: JOBS_LISTED, ..Default::default() };
-        self.jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
+        let search = JobSearch { limit: Some(JOBS_LISTED), ..JobSearch::default() };
+        let mut newest = client.search_jobs(&search).await?;
+        if newest.next.is_some() {
+            let open = client.search_jobs(&JobSearch { only_open: true, ..search }).await?;
+            newest.jobs = jobs::merge(newest.jobs, open.jobs);
+        }
+        self.jobs = newest.jobs;
         self.jobs.sort_by_key(|job| !JobState::of(job).is_open());
         Ok(())
     }

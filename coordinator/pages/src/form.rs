@@ -2,7 +2,7 @@
 
 use crate::problem::{PageError, Result};
 use actix_web::web::Query;
-use matrixai_protocol::{Hash, money, sha256};
+use matrixai_protocol::{Hash, calendar, money, sha256};
 use std::str::FromStr;
 
 /// A form's field names and values, in the order received.
@@ -46,6 +46,27 @@ impl Form {
     /// Returns the requested page number of a list, starting at 1.
     pub(crate) fn page(&self) -> u32 {
         self.number("page").unwrap_or(1).max(1)
+    }
+
+    /// Parses a date such as `2026-12-01`, and returns the start of that day in UTC, in ms since the
+    /// Unix epoch. Returns `None` if the field is empty.
+    ///
+    /// # Errors
+    /// Fails if the field is not a date from 1970 onwards.
+    pub(crate) fn date_ms(&self, name: &str) -> Result<Option<u64>> {
+        let text = self.text(name);
+        if text.is_empty() {
+            return Ok(None);
+        }
+        // The day is one of those from the earliest possible start of its year, which ignores leap
+        // days, to the latest possible end.
+        let year = text.get(..4).and_then(|year| year.parse::<u64>().ok()?.checked_sub(1_970));
+        let days = year.into_iter().flat_map(|year| year * 365..(year + 1) * 365 + year / 4 + 1);
+        let midnight = format!("{text} 00:00:00");
+        let mut starts = days.map(|day| day * calendar::DAY_MS);
+        starts.find(|ms| calendar::format_utc(*ms) == midnight).map(Some).ok_or_else(|| {
+            PageError::bad_request("A date must have the form 2026-12-01, and be after 1969.")
+        })
     }
 
     /// Decodes a hexadecimal field of exactly `length` bytes.

@@ -10,6 +10,7 @@ pub(crate) mod drilling;
 pub(crate) mod economy;
 mod hardware;
 pub(crate) mod job;
+mod job_filters;
 pub(crate) mod jobs;
 mod keys;
 pub(crate) mod machine;

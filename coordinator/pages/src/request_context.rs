@@ -123,7 +123,11 @@ impl RequestContext {
         if let Some(id) = hex::decode(digits).ok().filter(|id| id.len() == 20) {
             return Ok(id);
         }
-        let request = v1::FindIdRequest { kind: kind.to_owned(), digits: digits.to_owned() };
+        let request = v1::FindIdRequest {
+            kind: kind.to_owned(),
+            digits: digits.to_owned(),
+            owner: self.own_id(),
+        };
         let mut ids = match ask!(self.site, ClusterClient.find_id, request) {
             Err(status) if status.code() == Code::InvalidArgument => Vec::new(),
             found => found?.ids,

@@ -16,6 +16,7 @@ mod completion;
 mod handlers;
 mod log_thread;
 mod perform;
+mod replay_time;
 mod snapshotting;
 mod waiting;
 
@@ -31,6 +32,7 @@ use crate::{
     links::Links,
     live::LiveState,
     quorum::NodeView,
+    records::RecordStore,
     referee::Referee,
     relay::Relay,
     replica::{Applier, Input, Replica},
@@ -85,6 +87,7 @@ pub(crate) struct ReplicaSetup {
     pub(crate) directory: Arc<Directory>,
     pub(crate) events: Arc<EventRing>,
     pub(crate) history: Arc<History>,
+    pub(crate) records: Arc<RecordStore>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) live: Arc<LiveState>,
     pub(crate) views: watch::Sender<Arc<State>>,
@@ -139,6 +142,7 @@ pub(super) fn start(
     let (feed, feed_receiver) = archive_thread::archive_channel();
     let (views, node_status) = (setup.views.subscribe(), setup.status.subscribe());
     let block_hasher = matrixai_state::blocks::hasher::BlockHasher::after(setup.applier.state());
+    let replay_time = Arc::<replay_time::ReplayTime>::default();
     let applier = ApplyThread {
         applier: setup.applier,
         recent: setup.recent,
@@ -147,10 +151,14 @@ pub(super) fn start(
         archive: feed,
         events: setup.events,
         history: setup.history.clone(),
+        records: setup.records.clone(),
+        replay_time: Arc::clone(&replay_time),
         metrics: setup.metrics.clone(),
     };
     let snapshotting = SnapshotTasks {
         history: setup.history,
+        records: setup.records,
+        replay_time,
         snapshots: setup.snapshots,
         links: setup.links.clone(),
         metrics: setup.metrics.clone(),

@@ -21,4 +21,9 @@ impl ArchiveFile {
     pub const fn epoch(&self) -> u64 {
         self.sealed.head.epoch
     }
+
+    /// Returns whether the file contains the log entry `index`.
+    pub const fn contains(&self, index: u64) -> bool {
+        self.before.index < index && index <= self.sealed.head.index
+    }
 }

@@ -18,10 +18,14 @@
 use super::{
     file::ArchiveFile,
     format::{self, HEADER_BYTES, SEAL_BYTES},
+    spans::Spans,
 };
-use crate::files::{Files, FilesError};
+use crate::files::{self, Files, FilesError, UNFINISHED};
 use matrixai_protocol::{Hash, sha256};
-use std::path::{Path, PathBuf};
+use std::{
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 /// The maximum size of an archive file that can be packed, in bytes. The file is held in memory
 /// while it is packed or read.
@@ -31,6 +35,8 @@ pub(super) const SEGMENT_BYTES_MAX: u64 = 4 << 20;
 const PACK_BYTES: u64 = 64 << 20;
 const MAGIC: &[u8; 8] = b"MXpack\0\x01";
 const EXTENSION: &str = ".pack";
+/// The extension of the file that lists the spans of a full pack.
+const SPANS_EXTENSION: &str = "spans";
 const CHECKSUM_BYTES: usize = 8;
 /// The size of a record's fields before the zstd frame, in bytes.
 const PREFIX_BYTES: usize = MAGIC.len() + 4 + 4 + HEADER_BYTES + SEAL_BYTES + CHECKSUM_BYTES;
@@ -76,23 +82,58 @@ impl Packs<'_> {
         Ok(self.files.list(self.dir)?.iter().filter_map(number).collect())
     }
 
-    /// Calls `found` for every intact record of a pack. Returns the location for the next record:
-    /// the end of this pack if its last record is intact, or else the start of a new pack.
+    /// Returns the spans of a pack, and the location for the next record as [`Packs::scan`] does.
+    pub(super) fn scan_spans(&self, pack: u32) -> Result<(Spans, PackLocation), FilesError> {
+        let mut spans = Spans::default();
+        let end = self
+            .scan(pack, 0..u64::MAX, |segment, bytes| spans.push(segment.epoch(), pack, bytes))?;
+        Ok((spans, end))
+    }
+
+    /// Returns the spans that are stored beside a full pack, unless they are missing, corrupt or
+    /// outdated.
+    pub(super) fn stored_spans(&self, pack: u32) -> Option<Spans> {
+        let path = self.path(pack).with_extension(SPANS_EXTENSION);
+        let length = self.files.len(&path).ok().filter(|length| *length <= PACK_BYTES)?;
+        let bytes = self.files.read(&path, 0, length as usize).ok()?;
+        Spans::decode(&bytes, pack, self.files.len(&self.path(pack)).ok()?)
+    }
+
+    /// Stores the spans of a full pack beside it.
+    pub(super) fn store_spans(&self, pack: u32, spans: &Spans) -> Result<(), FilesError> {
+        let path = self.path(pack);
+        let unfinished = path.with_extension(format!("{SPANS_EXTENSION}{UNFINISHED}"));
+        let mut file = self.files.create(&unfinished)?;
+        file.append(&spans.encode(self.files.len(&path)?))?;
+        file.sync()?;
+        files::publish(self.files, &unfinished, &path.with_extension(SPANS_EXTENSION))
+    }
+
+    /// Removes a pack and the list of its spans.
+    pub(super) fn remove(&self, pack: u32) -> Result<(), FilesError> {
+        self.files.remove(&self.path(pack).with_extension(SPANS_EXTENSION))?;
+        self.files.remove(&self.path(pack))
+    }
+
+    /// Calls `found` with the byte range of every intact record within `bytes` of a pack. Returns
+    /// the location for the next record: the end of the scan if the last record is intact, or else
+    /// the start of a new pack.
     pub(super) fn scan(
         &self,
         pack: u32,
-        mut found: impl FnMut(ArchiveFile, PackLocation),
+        bytes: Range<u64>,
+        mut found: impl FnMut(ArchiveFile, Range<u64>),
     ) -> Result<PackLocation, FilesError> {
         let path = self.path(pack);
-        let length = self.files.len(&path)?;
-        let (mut offset, mut intact_end) = (0, 0);
+        let length = self.files.len(&path)?.min(bytes.end);
+        let (mut offset, mut intact_end) = (bytes.start, bytes.start);
         while offset < length {
             let prefix = self.prefix(&self.read_or_skip(&path, offset, PREFIX_BYTES)?);
             match prefix
                 .map(|prefix| (prefix.segment, offset + (PREFIX_BYTES + prefix.frame_bytes) as u64))
             {
                 Some((segment, end)) if end <= length => {
-                    found(segment, PackLocation { pack, offset });
+                    found(segment, offset..end);
                     (offset, intact_end) = (end, end);
                 }
                 Some(_) => break,

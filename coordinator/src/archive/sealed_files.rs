@@ -2,6 +2,7 @@
 //! fully verified whenever they are read, and quarantined if corrupt. Many threads may read while
 //! one thread seals new files.
 
+mod index;
 mod packing;
 
 use super::{
@@ -10,13 +11,13 @@ use super::{
     hasher::ArchiveSeal,
 };
 use crate::files::{self, Files, FilesError};
+use index::{Index, Storage};
 use matrixai_protocol::Hash;
-use packing::Storage;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::Arc,
 };
 
 /// The file name extension of each part of an archive file.
@@ -59,7 +60,6 @@ fn parse_name(name: &str) -> Option<(u64, u32)> {
 pub struct SealedFiles {
     storage: Arc<Storage>,
     cluster_id: Hash,
-    segments: RwLock<BTreeMap<u64, ArchiveFile>>,
 }
 
 impl SealedFiles {
@@ -96,7 +96,10 @@ impl SealedFiles {
                 }
             }
         }
-        sealed_files.load_packs()?;
+        sealed_files.load_packs(true)?;
+        // The caller continues the archive from its ends, so a failure to read them is fatal here.
+        sealed_files.storage.find_by(|index| index.next_epoch(0))?;
+        sealed_files.storage.find_by(|index| index.previous_epoch(u64::MAX))?;
         Ok(sealed_files)
     }
 
@@ -122,16 +125,12 @@ impl SealedFiles {
                 }
             }
         }
-        sealed_files.load_packs()?;
+        sealed_files.load_packs(false)?;
         Ok((sealed_files, broken))
     }
 
     fn empty(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Self {
-        Self {
-            storage: Storage::new(files, dir.to_owned(), cluster_id),
-            cluster_id,
-            segments: RwLock::default(),
-        }
+        Self { storage: Storage::new(files, dir.to_owned(), cluster_id), cluster_id }
     }
 
     /// Returns the id of the cluster whose log this is.
@@ -139,19 +138,26 @@ impl SealedFiles {
         &self.cluster_id
     }
 
-    /// Returns the archive file of an epoch, if it is present.
+    /// Returns the archive file of an epoch, if it is present. This and the following lookups read
+    /// the disk for a file in a pack that has not been used recently.
     pub fn get(&self, epoch: u64) -> Option<ArchiveFile> {
-        self.read().get(&epoch).copied()
+        self.find_by(|index| index.next_epoch(epoch).filter(|next| *next == epoch))
     }
 
     /// Returns the archive file that contains the entry `index`, if it is present.
     pub fn containing(&self, index: u64) -> Option<ArchiveFile> {
-        let segments = self.read();
-        let at_most =
-            |epoch: u64| segments.range(..=epoch).next_back().map(|(_, segment)| *segment);
+        let likely = self.storage.index().likely_epoch(index);
+        if let Some(epoch) = likely {
+            return self.get(epoch);
+        }
+        let at_most = |epoch: u64| self.find_by(|files| files.previous_epoch(epoch));
         // Epochs and indexes increase together, so a binary search finds the last epoch that starts
         // before the entry.
-        let (mut low, mut high) = (*segments.first_key_value()?.0, *segments.last_key_value()?.0);
+        let (oldest, newest) = self.oldest_and_newest()?;
+        let (mut low, mut high) = (oldest.epoch(), newest.epoch());
+        if index > newest.sealed.head.index {
+            return None;
+        }
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             if at_most(middle)?.before.index < index {
@@ -160,32 +166,35 @@ impl SealedFiles {
                 high = middle - 1;
             }
         }
-        at_most(low).filter(|found| found.before.index < index && index <= found.sealed.head.index)
+        at_most(low).filter(|found| found.contains(index))
     }
 
     /// Returns the oldest archive file after `epoch`.
     pub fn after(&self, epoch: u64) -> Option<ArchiveFile> {
-        self.read().range(epoch + 1..).next().map(|(_, segment)| *segment)
+        self.find_by(|index| index.next_epoch(epoch + 1))
     }
 
     /// Returns the oldest and the newest archive file.
     pub fn oldest_and_newest(&self) -> Option<(ArchiveFile, ArchiveFile)> {
-        let segments = self.read();
-        Some((*segments.first_key_value()?.1, *segments.last_key_value()?.1))
+        Some((self.after(0)?, self.find_by(|index| index.previous_epoch(u64::MAX))?))
     }
 
-    /// Returns the number of archive files and their total size in bytes.
+    /// Returns the number of archive files and their total size in bytes, by visiting all of them.
     pub fn size(&self) -> (u64, u64) {
-        let segments = self.read();
-        (segments.len() as u64, segments.values().map(|segment| segment.bytes).sum())
+        let segments = std::iter::successors(self.after(0), |segment| self.after(segment.epoch()));
+        segments.fold((0, 0), |(count, bytes), segment| (count + 1, bytes + segment.bytes))
     }
 
     /// Returns the newest epoch in `from..=through` whose file is missing, with the expected hash
     /// if the following file is present.
     pub fn missing(&self, from: u64, through: u64) -> Option<(u64, Option<Hash>)> {
-        let segments = self.read();
-        let epoch = (from.max(1)..=through).rev().find(|epoch| !segments.contains_key(epoch))?;
-        Some((epoch, segments.get(&(epoch + 1)).map(|next| next.before.hash)))
+        let epoch = self.storage.index().newest_gap(from.max(1), through)?;
+        Some((epoch, self.get(epoch + 1).map(|next| next.before.hash)))
+    }
+
+    fn find_by(&self, choose: impl Fn(&Index) -> Option<u64>) -> Option<ArchiveFile> {
+        let found = self.storage.find_by(choose);
+        found.inspect_err(|error| tracing::warn!(%error, "could not read a pack")).ok().flatten()
     }
 
     /// Returns an iterator over the entries of an archive file that verifies every byte.
@@ -222,8 +231,7 @@ impl SealedFiles {
 
     /// Adds an archive file that is already on disk to the index.
     pub(super) fn insert(&self, segment: ArchiveFile) {
-        self.storage.add_unpacked(&segment);
-        self.write().insert(segment.epoch(), segment);
+        self.storage.index().add_unpacked(segment);
     }
 
     /// Removes an archive file from the index and renames its parts, so that it is fetched again. A
@@ -232,8 +240,7 @@ impl SealedFiles {
     /// # Errors
     /// Returns a [`FilesError`] if a part cannot be renamed.
     pub fn quarantine(&self, epoch: u64) -> Result<(), FilesError> {
-        self.storage.forget(epoch);
-        let known = self.write().remove(&epoch);
+        let known = self.storage.index().forget(epoch);
         self.rename_damaged(epoch, 0..known.map_or(0, |segment| segment.parts))
     }
 
@@ -256,23 +263,24 @@ impl SealedFiles {
     /// # Errors
     /// Returns a [`FilesError`] if a file cannot be removed.
     pub fn keep_newest(&self, keep: u64) -> Result<(), FilesError> {
-        let newest = self.read().last_key_value().map_or(0, |(epoch, _)| *epoch);
-        let old: Vec<ArchiveFile> = self
-            .read()
-            .range(..=newest.saturating_sub(keep))
-            .map(|(_, segment)| *segment)
-            .collect();
-        let mut packs = BTreeSet::new();
+        let index = self.storage.index();
+        let through = index.previous_epoch(u64::MAX).unwrap_or(0).saturating_sub(keep);
+        let old: Vec<ArchiveFile> =
+            index.unpacked.range(..=through).map(|(_, segment)| *segment).collect();
+        drop(index);
         for segment in old {
             // The last part is removed first, so that a crash midway leaves a file that is
             // recognisably incomplete.
             for part in (0..segment.parts).rev() {
                 self.files().remove(&self.path(segment.epoch(), part))?;
             }
-            self.write().remove(&segment.epoch());
-            packs.extend(self.storage.forget(segment.epoch()).map(|location| location.pack));
+            self.storage.index().forget(segment.epoch());
         }
-        self.storage.remove_unused(packs)
+        let mut index = self.storage.index();
+        let mut packs = index.packed.remove(0..=through);
+        packs.retain(|pack| !index.packed.uses(*pack));
+        drop(index);
+        packs.into_iter().try_for_each(|pack| self.storage.packs().remove(pack))
     }
 
     pub(super) fn files(&self) -> &Arc<dyn Files> {
@@ -285,14 +293,6 @@ impl SealedFiles {
 
     fn path(&self, epoch: u64, part: u32) -> PathBuf {
         self.dir().join(part_name(epoch, part))
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, ArchiveFile>> {
-        self.segments.read().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, ArchiveFile>> {
-        self.segments.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Returns the part numbers on disk for each epoch, in ascending order.
@@ -439,15 +439,15 @@ impl ArchiveBytes {
 
     /// Returns the path of the pack or first part that holds the archive file.
     fn path(&self) -> PathBuf {
-        match self.storage.location(self.epoch()) {
-            Some(location) => self.storage.packs().path(location.pack),
+        match self.storage.index().packed.containing(self.epoch()) {
+            Some(span) => self.storage.packs().path(span.pack),
             None => self.storage.dir.join(part_name(self.epoch(), 0)),
         }
     }
 
     /// Reads the next chunk of the current part. The chunk is empty at the end of the part.
     fn read_chunk(&mut self) -> Result<Vec<u8>, ArchiveReadError> {
-        let location = match self.storage.location(self.epoch()) {
+        let location = match self.storage.find(self.epoch())?.and_then(|(_, location)| location) {
             Some(location) => location,
             None => {
                 let path = self.storage.dir.join(part_name(self.epoch(), self.parts.start));

@@ -318,3 +318,35 @@ fn packing_skips_damaged_segments_and_outlasts_a_full_disk() {
     assert_eq!(lost(temp.path(), 6), [2]);
     assert_eq!(names(temp.path()).iter().filter(|name| name.ends_with(".pack")).count(), 1);
 }
+
+#[test]
+fn a_full_pack_is_not_scanned_at_start_up_and_its_damage_is_found_on_use() {
+    let temp = tempfile::tempdir().unwrap();
+    packable(Arc::new(OsFiles), temp.path(), 8).sealed_files().pack().unwrap();
+    // A pack with a torn end is never extended, so the next files start a second one.
+    let (path, mut pack) = (temp.path().join(PACK), fs::read(temp.path().join(PACK)).unwrap());
+    pack.push(0);
+    fs::write(&path, &pack).unwrap();
+    packable(Arc::new(OsFiles), temp.path(), 12).sealed_files().pack().unwrap();
+    assert_eq!(lost(temp.path(), 12), [0u64; 0]);
+    assert!(path.with_extension("spans").exists());
+
+    let magic = pack[..8].to_vec();
+    let third = (0..pack.len()).filter(|at| pack[*at..].starts_with(&magic)).nth(2).unwrap();
+    pack[third + 20] ^= 1;
+    fs::write(&path, &pack).unwrap();
+    let archive = open(temp.path());
+    let files = archive.sealed_files();
+    assert_eq!(files.missing(1, 12), None, "the start-up relied on the stored spans");
+    assert_eq!(files.after(2).unwrap().epoch(), 4);
+    assert_eq!(files.missing(1, 12), Some((3, Some(files.get(4).unwrap().before.hash))));
+    for index in 1..=12 * EPOCH {
+        let epoch = Some(index.div_ceil(EPOCH)).filter(|epoch| *epoch != 3);
+        assert_eq!(files.containing(index).map(|file| file.epoch()), epoch);
+    }
+
+    fs::write(path.with_extension("spans"), b"corrupt").unwrap();
+    assert_eq!(open(temp.path()).sealed_files().missing(1, 12).unwrap().0, 3);
+    open(temp.path()).sealed_files().keep_newest(3).unwrap();
+    assert!(!path.exists() && !path.with_extension("spans").exists());
+}

@@ -13,8 +13,9 @@ use super::{
     ArtifactError, ArtifactStore, blocking,
     disk::{DiskError, DiskStore},
     quota::Quota,
+    retired_checkpoints::RetiredCheckpoints,
 };
-use crate::shared::Shared;
+use crate::{records::RecordStore, shared::Shared};
 use matrixai_proto::v1::Checkpoint;
 use matrixai_protocol::{
     Hash,
@@ -80,7 +81,8 @@ impl LiveCheckpoints {
 
 /// Sweeps periodically until the coordinator stops. The checkpoints of a closed job are kept for
 /// `kept_ms` milliseconds.
-pub(super) async fn collect_garbage(shared: Shared, kept_ms: u64) {
+pub(super) async fn collect_garbage(shared: Shared, records: Arc<RecordStore>, kept_ms: u64) {
+    let mut retired = RetiredCheckpoints::default();
     let (mut seen, mut orphans_swept) = (SeenManifests::default(), Instant::now());
     let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -94,12 +96,27 @@ pub(super) async fn collect_garbage(shared: Shared, kept_ms: u64) {
             continue;
         };
         let now_ms = state.now_ms();
-        let live = LiveCheckpoints::from_state(&state, now_ms.saturating_sub(kept_ms));
+        let (before_ms, records) = (now_ms.saturating_sub(kept_ms), Arc::clone(&records));
+        let mut live = LiveCheckpoints::from_state(&state, before_ms);
+        let update = move || {
+            let reader = records.reader(&state);
+            let is_complete = reader.check_complete_since(before_ms).is_ok();
+            Ok((retired.update(&reader, before_ms), is_complete, retired))
+        };
+        let Ok((updated, is_complete, returned)) = blocking(update).await else { return };
+        retired = returned;
+        if let Err(error) = updated {
+            tracing::debug!(%error, "could not read the records; skipping this sweep");
+            continue;
+        }
+        for (manifest, origin) in retired.manifests() {
+            live.manifests.entry(manifest).or_insert(origin);
+        }
         if let Err(error) = shared.artifacts().fetch_new_manifests(&seen, &live).await {
             tracing::debug!(%error, "could not fetch a checkpoint's manifest; skipping this sweep");
             continue;
         }
-        let all = orphans_swept.elapsed() >= ORPHAN_SWEEP_INTERVAL;
+        let all = is_complete && orphans_swept.elapsed() >= ORPHAN_SWEEP_INTERVAL;
         if all {
             orphans_swept = Instant::now();
         }

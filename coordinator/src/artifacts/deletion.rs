@@ -4,12 +4,16 @@
 use super::{
     ArtifactError, ArtifactStore, blocking, checkpoints,
     disk::DiskError,
-    inventory::Inventory,
+    inventory::{Inventory, holders_of},
     quota::Holder,
     retention::{exclude_job, exclude_named, fetch_descriptions},
 };
-use crate::{clock, shared::Shared};
-use matrixai_protocol::{Hash, storage};
+use crate::{
+    clock,
+    records::{Feed, Lookup, Reader, RecordError, RecordStore, Topic},
+    shared::Shared,
+};
+use matrixai_protocol::{Hash, calendar::DAY_MS, storage};
 use matrixai_state::{State, ids::JobId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::MissedTickBehavior;
@@ -20,15 +24,23 @@ const RETRY_ROUNDS: u64 = 12;
 /// The number of intervals after which all deletions are examined again, for copies that came late.
 const REPEAT_ROUNDS: u64 = 720;
 
+/// The age of the records whose deletions are examined again, in ms.
+const REPEATED_MS: u64 = 7 * DAY_MS;
+/// The number of deletions that are carried out together.
+const BATCH_MAX: usize = 4_096;
+
 /// The deletions that this process has examined, by the id of their job or volume.
 #[derive(Debug, Default)]
 struct Progress {
     done: BTreeSet<[u8; 20]>,
     waiting: BTreeSet<[u8; 20]>,
+    /// The deletions in records that are not done.
+    recorded: BTreeSet<[u8; 20]>,
+    feed: Option<Feed>,
 }
 
 /// Carries out deletions until the coordinator stops. Other data is kept for `kept_ms` ms.
-pub(super) async fn run(shared: Shared, kept_ms: u64) {
+pub(super) async fn run(shared: Shared, records: Arc<RecordStore>, kept_ms: u64) {
     let (mut progress, mut ticks) = (Progress::default(), tokio::time::interval(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 1_u64.. {
@@ -36,24 +48,37 @@ pub(super) async fn run(shared: Shared, kept_ms: u64) {
             _ = ticks.tick() => {}
             () = shared.stopping() => return,
         }
+        // A state that lags may lack a later job that needs the same vault.
+        let Some(state) = shared.stale_view().ok().filter(|_| shared.has_caught_up()) else {
+            continue;
+        };
         if round.is_multiple_of(RETRY_ROUNDS) {
             progress.waiting.clear();
         }
         if round.is_multiple_of(REPEAT_ROUNDS) {
             progress.done.clear();
+            progress.feed = progress.feed.map(|feed| feed.rewound(REPEATED_MS));
         }
-        // A state that lags may lack a later job that needs the same vault.
-        let Some(state) = shared.stale_view().ok().filter(|_| shared.has_caught_up()) else {
-            continue;
-        };
+        // The data of an earlier deletion has expired by now.
+        let feed = progress.feed.unwrap_or(Feed::since(state.now_ms().saturating_sub(kept_ms)));
+        if feed.is_behind(&state) {
+            let news = move |reader: &Reader<'_>| Ok(reader.news(Topic::Deletions, feed)?);
+            let Ok(ids) = shared.read_records(Arc::clone(&state), news).await else { continue };
+            progress.recorded.extend(ids.difference(&progress.done));
+            progress.feed = Some(Feed::after(&state));
+        }
         let is_new = |id: &[u8; 20]| !progress.done.contains(id) && !progress.waiting.contains(id);
-        let due: Vec<_> = state.deletions().map(|(id, _)| id).filter(is_new).collect();
+        let all = state.deletions().map(|(id, _)| id).chain(progress.recorded.iter().copied());
+        let due: BTreeSet<_> = all.filter(is_new).take(BATCH_MAX).collect();
         if due.is_empty() {
             continue;
         }
         progress.waiting.extend(&due);
-        match shared.artifacts().delete(state, kept_ms, due).await {
-            Ok(done) => progress.done.extend(done),
+        match shared.artifacts().delete((state, Arc::clone(&records)), kept_ms, due).await {
+            Ok(done) => {
+                progress.recorded.retain(|id| !done.contains(id));
+                progress.done.extend(done);
+            }
             Err(error) => {
                 tracing::warn!(%error, "could not remove the data of deleted jobs and volumes")
             }
@@ -61,44 +86,85 @@ pub(super) async fn run(shared: Shared, kept_ms: u64) {
     }
 }
 
+/// Returns the view with the rows of those of these jobs and volumes that have retired.
+fn with_deleted(reader: &Reader<'_>, ids: &BTreeSet<[u8; 20]>) -> Result<State, RecordError> {
+    let mut state = reader.view().clone();
+    for id in ids {
+        let is_job = reader.find(Lookup::Job, &(*id..=*id), None).next().transpose()?.is_some();
+        let restored = match (is_job, reader.view().deletion(*id)) {
+            (true, _) => reader.restore_job(&mut state, JobId(*id)).map(drop),
+            (false, None) => reader.restore(&mut state, Lookup::Volume, *id),
+            (false, Some(_)) => Ok(()),
+        };
+        restored.or_else(|error| if error == RecordError::Lost { Ok(()) } else { Err(error) })?;
+    }
+    Ok(state)
+}
+
+/// The deletions that need not wait any longer, and their effect.
+struct Plan {
+    /// The view with the rows of the deleted jobs and volumes.
+    state: State,
+    done: BTreeSet<[u8; 20]>,
+    /// The artifacts, each with the holder that gives it up.
+    released: Vec<(Holder, Hash)>,
+}
+
 impl ArtifactStore {
     /// Carries out these deletions, and returns those that are complete.
     async fn delete(
         &self,
-        state: Arc<State>,
+        (state, records): (Arc<State>, Arc<RecordStore>),
         kept_ms: u64,
-        due: Vec<[u8; 20]>,
-    ) -> Result<Vec<[u8; 20]>, ArtifactError> {
-        let (before_ms, this) = (state.now_ms().saturating_sub(kept_ms), self.clone());
-        fetch_descriptions(self, &state, before_ms).await?;
-        let done = blocking(move || {
-            let (started_ms, inventory) = (clock::wall_ms(), Inventory::new(&state, before_ms));
-            let (live, mut done, mut released) = (inventory.live_holders(), Vec::new(), Vec::new());
-            for id in due
-                .into_iter()
-                .filter(|id| state.owner_of(JobId(*id)).is_none() || !inventory.keeps(JobId(*id)))
-            {
-                released.extend(
-                    this.releases(&inventory, id)
-                        .into_iter()
-                        .filter(|(holder, ..)| !live.contains(holder)),
-                );
-                done.push(id);
-            }
-            let mut unnamed: BTreeSet<Hash> = released.iter().map(|(_, hash)| *hash).collect();
-            if !unnamed.is_empty() {
-                exclude_named(&this.disk, &inventory, &mut unnamed);
-            }
-            for (holder, hash) in released {
-                // A public input stays with its account while another of its jobs may need it.
-                if unnamed.contains(&hash) || holder != Holder::loose(holder.account) {
-                    this.release(holder, &hash, unnamed.contains(&hash).then_some(started_ms))?;
-                }
-            }
-            Ok(done)
-        });
-        let done = done.await?;
+        due: BTreeSet<[u8; 20]>,
+    ) -> Result<BTreeSet<[u8; 20]>, ArtifactError> {
+        let (before_ms, started_ms) = (state.now_ms().saturating_sub(kept_ms), clock::wall_ms());
+        let (this, view, store) = (self.clone(), Arc::clone(&state), Arc::clone(&records));
+        let plan = blocking(move || Ok(this.plan(&store.reader(&view), before_ms, due))).await??;
+        // The rest reads the records of all jobs whose data is kept, and most deletions are repeats.
+        if plan.released.is_empty() {
+            return Ok(plan.done);
+        }
+        fetch_descriptions(self, (&state, &records), before_ms).await?;
+        let this = self.clone();
+        let work =
+            move || Ok(this.delete_now(&records.reader(&state), (before_ms, started_ms), plan));
+        let done = blocking(work).await??;
         self.update_gauges();
+        Ok(done)
+    }
+
+    fn plan(
+        &self,
+        reader: &Reader<'_>,
+        before_ms: u64,
+        mut due: BTreeSet<[u8; 20]>,
+    ) -> Result<Plan, RecordError> {
+        let state = with_deleted(reader, &due)?;
+        let inventory = Inventory::new(&state, before_ms);
+        due.retain(|id| state.owner_of(JobId(*id)).is_none() || !inventory.keeps(JobId(*id)));
+        let released = due.iter().flat_map(|id| self.releases(&inventory, *id)).collect();
+        Ok(Plan { state, done: due, released })
+    }
+
+    fn delete_now(
+        &self,
+        reader: &Reader<'_>,
+        (before_ms, started_ms): (u64, u64),
+        Plan { state, done, mut released }: Plan,
+    ) -> Result<BTreeSet<[u8; 20]>, ArtifactError> {
+        let inventory = Inventory::new(&state, before_ms).with_records(reader);
+        let mut idle: BTreeSet<Holder> = released.iter().map(|(holder, _)| *holder).collect();
+        inventory.exclude_live(&mut idle)?;
+        released.retain(|(holder, _)| idle.contains(holder));
+        let mut unnamed: BTreeSet<Hash> = released.iter().map(|(_, hash)| *hash).collect();
+        exclude_named(&self.disk, &inventory, &mut unnamed)?;
+        for (holder, hash) in released {
+            // A public input stays with its account while another of its jobs may need it.
+            if unnamed.contains(&hash) || holder != Holder::loose(holder.account) {
+                self.release(holder, &hash, unnamed.contains(&hash).then_some(started_ms))?;
+            }
+        }
         Ok(done)
     }
 
@@ -118,8 +184,7 @@ impl ArtifactStore {
         let is_public = inventory.state.output_scope(JobId(id)).is_none();
         let is_shared =
             |hash: &Hash| is_public && !matches!(checkpoints::origin(&self.disk, hash), Ok(None));
-        inventory
-            .holders_of(JobId(id))
+        holders_of(inventory.state, JobId(id))
             .flat_map(held)
             .filter(|(_, hash)| !is_shared(hash))
             .chain(public_inputs)

@@ -39,7 +39,16 @@ pub(crate) enum ArtifactError {
     /// No reachable coordinator has the artifact, but an unreachable one might.
     #[error("the coordinators that may have the artifact {0} are not responding: try again")]
     Unanswered(String),
+    /// The records that say which artifacts old jobs need cannot be read.
+    #[error("{0}")]
+    Records(String),
     /// The runtime is stopping.
     #[error("this coordinator is stopping")]
     Stopping,
+}
+
+impl From<crate::records::RecordError> for ArtifactError {
+    fn from(error: crate::records::RecordError) -> Self {
+        Self::Records(error.to_string())
+    }
 }

@@ -95,7 +95,7 @@ impl EvidenceReserve {
     /// Forgets the uploads for games that have ended.
     pub(super) fn forget_closed(&self, state: &State) {
         lock(&self.admitted).retain(|(id, _), _| {
-            state.dispute(*id).is_none_or(|row| row.stage != DisputeStage::Closed)
+            state.dispute(*id).is_some_and(|row| row.stage != DisputeStage::Closed)
         });
     }
 }

@@ -1,7 +1,7 @@
 //! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently
 //! closed job or drilling campaign, a volume, or a current or recently withdrawn listing, holds or
 //! references it.
-//! Other artifacts are deleted, which releases their quota. Job rows keep the hashes permanently,
+//! Other artifacts are deleted, which releases their quota. Records keep the hashes permanently,
 //! so anyone who has the data can still prove that it is the original.
 //!
 //! Each coordinator applies retention independently, using ledger time. A file's timestamp is never
@@ -10,10 +10,20 @@
 //! other.
 
 use super::{
-    ArtifactError, billing, deletion, evidence::Space, evidence_report, inventory::Inventory,
+    ArtifactError, billing, deletion,
+    evidence::Space,
+    evidence_report,
+    inventory::{Inventory, while_any},
 };
-use super::{ArtifactStore, blocking, checkpoints, disk::DiskStore, is_stored};
-use crate::shared::Shared;
+use super::{
+    ArtifactStore, blocking, checkpoints,
+    disk::{DiskStore, Presence},
+    is_stored,
+};
+use crate::{
+    records::{RecordError, RecordStore},
+    shared::Shared,
+};
 use matrixai_proto::{
     bounded::{self, Described},
     v1::{Bundle, ListingManifest},
@@ -24,11 +34,11 @@ use matrixai_state::{
     State,
     admin::Action,
     arrays::ArrayRow,
-    disputes::DisputeStage,
+    disputes::{DisputeRow, DisputeStage},
     drilling::CampaignRow,
     jobs::{JobRow, Vote},
 };
-use std::{collections::BTreeSet, io::Read as _, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io::Read as _, ops::ControlFlow, sync::Arc, time::Duration};
 
 /// The interval between retention passes over the whole store.
 const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -39,9 +49,10 @@ const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Applies retention periodically until the coordinator stops. A `keep_days` of 0 keeps everything.
 pub(crate) async fn run(shared: Shared, keep_days: u32) {
     shared.initialised().await;
+    let Ok(records) = shared.running().map(|running| Arc::clone(&running.records)) else { return };
     let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
-    tokio::spawn(checkpoints::collect_garbage(shared.clone(), kept_ms));
-    tokio::spawn(deletion::run(shared.clone(), kept_ms));
+    tokio::spawn(checkpoints::collect_garbage(shared.clone(), Arc::clone(&records), kept_ms));
+    tokio::spawn(deletion::run(shared.clone(), Arc::clone(&records), kept_ms));
     tokio::spawn(evidence_report::run(shared.clone()));
     let mut rounds = 0_u64;
     let mut ticks = tokio::time::interval(TICK_INTERVAL);
@@ -76,16 +87,23 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
             tokio::task::spawn_blocking(tidy).await.ok();
         }
         if keep_days != 0 && hourly {
-            if let Err(error) = fetch_descriptions(shared.artifacts(), &state, before_ms).await {
-                tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact retention pass");
+            if let Err(error) =
+                fetch_descriptions(shared.artifacts(), (&state, &records), before_ms).await
+            {
+                tracing::warn!(%error, "could not read a job's bundle or record; skipping this artifact retention pass");
                 continue;
             }
             let ArtifactStore { disk, quota, .. } = shared.artifacts().clone();
+            let records = Arc::clone(&records);
             let named = move |old: &mut BTreeSet<Hash>| {
-                let inventory = Inventory::new(&state, before_ms);
-                let live = inventory.live_holders();
-                old.retain(|hash| !quota.holders(hash).iter().any(|holder| live.contains(holder)));
-                exclude_named(&disk, &inventory, old);
+                let reader = records.reader(&state);
+                reader.check_complete_since(before_ms)?;
+                let inventory = Inventory::new(&state, before_ms).with_records(&reader);
+                let mut idle: BTreeSet<_> =
+                    old.iter().flat_map(|hash| quota.holders(hash)).collect();
+                inventory.exclude_live(&mut idle)?;
+                old.retain(|hash| quota.holders(hash).iter().all(|holder| idle.contains(holder)));
+                exclude_named(&disk, &inventory, old)
             };
             match shared.artifacts().prune(before_ms, named).await {
                 Ok(0) => {}
@@ -105,19 +123,22 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
 /// Fails unless each of them is now stored locally or exists nowhere.
 pub(super) async fn fetch_descriptions(
     store: &ArtifactStore,
-    state: &Arc<State>,
+    (state, records): (&Arc<State>, &Arc<RecordStore>),
     before_ms: u64,
 ) -> Result<(), ArtifactError> {
-    let state = Arc::clone(state);
+    let (state, records, disk) = (Arc::clone(state), Arc::clone(records), Arc::clone(&store.disk));
     let wanted = blocking(move || {
-        let inventory = Inventory::new(&state, before_ms);
-        let kept = state.newest_job_ids().filter(|job| inventory.keeps(*job));
-        Ok(kept
-            .filter_map(|job| state.custody(job)?.bundle)
-            .chain(manifests(&state, before_ms))
-            .collect::<BTreeSet<_>>())
+        let (reader, mut wanted) = (records.reader(&state), manifests(&state, before_ms));
+        let is_lacking = |hash: &Hash| !matches!(disk.presence(hash), Ok(Presence::Complete(_)));
+        let visited = Inventory::new(&state, before_ms).with_records(&reader).visit_kept(
+            &mut |state, job| {
+                wanted.extend(state.custody(job).and_then(|of| of.bundle).filter(is_lacking));
+                ControlFlow::Continue(())
+            },
+        );
+        Ok(visited.map(|()| wanted))
     });
-    for hash in wanted.await? {
+    for hash in wanted.await?? {
         match store.fetch(hash, Space::Ordinary).await {
             Ok(()) | Err(ArtifactError::Unknown(_)) => {}
             Err(error) => return Err(error),
@@ -127,19 +148,23 @@ pub(super) async fn fetch_descriptions(
 }
 
 /// Removes everything that the kept jobs, listings, campaigns and disputes name from the deletion set.
+///
+/// # Errors
+/// Fails if a record cannot be read, in which case nothing may be deleted.
 pub(super) fn exclude_named(
     disk: &DiskStore,
     inventory: &Inventory<'_>,
     from: &mut BTreeSet<Hash>,
-) {
+) -> Result<(), RecordError> {
     let Inventory { state, before_ms, .. } = *inventory;
-    state
-        .newest_job_ids()
-        .filter(|job| inventory.keeps(*job))
-        .for_each(|job| exclude_job(disk, state, job, from));
     manifests(state, before_ms).iter().for_each(|manifest| exclude_listing(disk, manifest, from));
     exclude_programs(state, before_ms, from);
-    exclude_evidence(state, before_ms, from);
+    exclude_evidence(state.disputes(), before_ms, from);
+    inventory.visit_kept(&mut |state, job| {
+        exclude_job(disk, state, job, from);
+        exclude_evidence(state.disputes_in(job), before_ms, from);
+        while_any(from)
+    })
 }
 
 /// Removes the artifacts that a job names from the deletion set.
@@ -197,13 +222,16 @@ impl ArtifactStore {
     async fn prune(
         &self,
         before_ms: u64,
-        named: impl FnOnce(&mut BTreeSet<Hash>) + Send + 'static,
+        named: impl FnOnce(&mut BTreeSet<Hash>) -> Result<(), RecordError> + Send + 'static,
     ) -> Result<u64, ArtifactError> {
         let (disk, quota) = (Arc::clone(&self.disk), Arc::clone(&self.quota));
         let bytes = blocking(move || {
             let mut old = disk.stored_before(before_ms)?;
-            if !old.is_empty() {
-                named(&mut old);
+            if !old.is_empty()
+                && let Err(error) = named(&mut old)
+            {
+                tracing::warn!(%error, "could not read the records; skipping this artifact retention pass");
+                return Ok(0);
             }
             // The parts of task checkpoints are skipped here because they have their own garbage
             // collection.
@@ -317,10 +345,13 @@ fn exclude_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
 }
 
 /// Removes the evidence of disputes from the deletion set, unless they ended before `before_ms`.
-fn exclude_evidence(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
-    let kept = state
-        .disputes()
-        .filter(|row| row.stage != DisputeStage::Closed || row.decided_ms >= before_ms);
+fn exclude_evidence<'a>(
+    disputes: impl Iterator<Item = &'a DisputeRow>,
+    before_ms: u64,
+    from: &mut BTreeSet<Hash>,
+) {
+    let kept =
+        disputes.filter(|row| row.stage != DisputeStage::Closed || row.decided_ms >= before_ms);
     for evidence in kept.flat_map(|row| &row.rounds).flat_map(|round| round.moves).flatten() {
         from.remove(&evidence);
     }
@@ -328,227 +359,4 @@ fn exclude_evidence(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-    use crate::{artifacts::disk::Presence, grpc::convert::tests as rows, links::Links};
-    use matrixai_proto::{
-        envelope::Signer,
-        v1::{
-            self, AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action,
-            command::Kind,
-        },
-    };
-    use matrixai_protocol::{drilling::Workload, sha256};
-    use matrixai_state::{ids::AccountId, jobs::Made};
-    use matrixai_transport::Dialer;
-    use prost::Message as _;
-    use std::{fs::File, time::SystemTime};
-
-    const BEFORE_MS: u64 = 70 * DAY_MS;
-
-    #[tokio::test]
-    async fn unreferenced_old_artifacts_are_deleted_and_their_quota_is_released() {
-        let dir = tempfile::tempdir().unwrap();
-        let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
-        let artifacts = ArtifactStore::open(dir.path(), 1_000, links, Arc::default()).unwrap();
-        let held = |bytes: &[u8]| {
-            matches!(artifacts.disk.presence(&sha256(&[bytes])), Ok(Presence::Complete(_)))
-        };
-        let alice = AccountId([1; 20]);
-        for bytes in [b"old".as_slice(), b"named", b"stored again"] {
-            let mut upload =
-                artifacts.disk.upload(sha256(&[bytes]), bytes.len() as u64, 0).unwrap();
-            upload.write(bytes).unwrap();
-            upload.commit().unwrap();
-            artifacts
-                .quota
-                .hold(
-                    sha256(&[bytes]),
-                    bytes.len() as u64,
-                    &[super::super::quota::Holder::loose(alice)],
-                    false,
-                )
-                .unwrap();
-            let file =
-                File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(BEFORE_MS - 1))
-                .unwrap();
-        }
-        artifacts.disk.touch(&sha256(&[b"stored again"])).unwrap();
-
-        let named = |old: &mut BTreeSet<Hash>| assert!(old.remove(&sha256(&[b"named"])));
-        assert_eq!(artifacts.prune(BEFORE_MS, named).await.unwrap(), 3);
-        assert!(!held(b"old") && held(b"named") && held(b"stored again"));
-        assert_eq!(artifacts.quota().usage(alice), 17, "bytes of the two that are left");
-        assert_eq!(artifacts.prune(BEFORE_MS, |_| {}).await.unwrap(), 5);
-        assert_eq!(artifacts.usage().0, 12);
-    }
-
-    #[test]
-    fn a_job_that_waits_or_is_repeated_keeps_its_bundle_and_all_parts() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
-        for (held, every) in [(true, ""), (false, "0 3 * * *")] {
-            let parts = |name: u8| vec![v1::PackPart { sha256: vec![name; 32], bytes: 1 }];
-            let layers = vec![v1::ImageLayer { parts: parts(2), ..v1::ImageLayer::default() }];
-            let image = Some(v1::Image { layers, name: every.to_owned(), ..v1::Image::default() });
-            let bundle = Bundle {
-                files: Some(v1::Pack { parts: parts(1), ..v1::Pack::default() }),
-                container: Some(v1::Container { image, ..v1::Container::default() }),
-                secrets: vec![3; 32],
-                ..Bundle::default()
-            };
-            let bytes = bundle.encode_to_vec();
-            let hash = sha256(&[&bytes]);
-            let mut upload = disk.upload(hash, bytes.len() as u64, 0).unwrap();
-            upload.write(&bytes).unwrap();
-            upload.commit().unwrap();
-            let array = v1::SubmitArray {
-                name: "a".to_owned(),
-                tasks: 1,
-                program: Some(v1::Program { kind: "bundle".to_owned(), ..v1::Program::default() }),
-                custody: Some(v1::Custody {
-                    vault: vec![7; 16],
-                    bundle: hash.to_vec(),
-                    ..v1::Custody::default()
-                }),
-                held,
-                every: every.to_owned(),
-                ..v1::SubmitArray::default()
-            };
-            let state = rows::state(vec![
-                Kind::CreateAccount(CreateAccount::default()),
-                Kind::SubmitArray(Box::new(array)),
-            ]);
-            let mut old = BTreeSet::from([hash, [1; 32], [2; 32], [3; 32], [4; 32]]);
-            exclude_named(&disk, &Inventory::new(&state, u64::MAX), &mut old);
-            assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
-        }
-    }
-
-    #[test]
-    fn a_listing_keeps_its_contents_until_a_period_after_its_withdrawal() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
-        let file = |name| v1::ModelFile { sha256: vec![name; 32], ..Default::default() };
-        let model = v1::InferenceModel {
-            weights: Some(v1::BaseModel { hub: None, files: vec![file(1)] }),
-            adapter: Some(v1::Lora { start: Some(file(2)), ..Default::default() }),
-            texts: Some(file(3)),
-            ..Default::default()
-        };
-        let parts = vec![v1::PackPart { sha256: vec![4; 32], bytes: 1 }];
-        let files = Some(v1::Pack { parts, ..Default::default() });
-        let bytes = ListingManifest { files, model: Some(model) }.encode_to_vec();
-        let hash = sha256(&[&bytes]);
-        let mut upload = disk.upload(hash, bytes.len() as u64, 0).unwrap();
-        upload.write(&bytes).unwrap();
-        upload.commit().unwrap();
-        let [name, kind, licence, price] = ["a", "model", "MIT", "1"].map(str::to_owned);
-        let terms = v1::PublishListing {
-            name: name.clone(),
-            kind,
-            licence,
-            price,
-            manifest: hash.into(),
-            vault: vec![7; 16],
-            ..Default::default()
-        };
-        let commands = [
-            Kind::CreateAccount(CreateAccount::default()),
-            Kind::PublishListing(terms.into()),
-            Kind::WithdrawListing(v1::WithdrawListing { name }),
-        ];
-        let deleted = |applied: usize, before_ms| {
-            let mut old: BTreeSet<Hash> = (1..=5).map(|name| [name; 32]).chain([hash]).collect();
-            for manifest in manifests(&rows::state(commands[..applied].to_vec()), before_ms) {
-                exclude_listing(&disk, &manifest, &mut old);
-            }
-            old.len()
-        };
-        assert_eq!([deleted(2, u64::MAX), deleted(3, 0), deleted(3, u64::MAX)], [1, 1, 6]);
-    }
-
-    #[test]
-    fn a_campaign_keeps_its_program() {
-        let program = sha256(&[b"program"]);
-        let campaign = PublishCampaign {
-            kernel: "program".to_owned(),
-            params: Workload::of_program(&program, 1, 1, 0).unwrap().params().to_vec(),
-            program: program.to_vec(),
-            units: 1,
-            redundancy: 2,
-            reward: "1".to_owned(),
-            ..PublishCampaign::default()
-        };
-        let action =
-            Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
-        let state = rows::state(vec![
-            Kind::CreateAccount(CreateAccount::default()),
-            Kind::FaucetDraw(FaucetDraw { amount: "100".to_owned() }),
-            Kind::Propose(Propose { action, expires_ms: 1_000_000 }),
-        ]);
-        let mut old = BTreeSet::from([program, [8; 32]]);
-        exclude_programs(&state, BEFORE_MS, &mut old);
-        assert_eq!(old, BTreeSet::from([[8; 32]]));
-    }
-
-    #[test]
-    fn the_index_of_a_sharded_data_set_names_its_shards() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
-        let hashes = safetensors::tensor::TensorView::new(
-            safetensors::Dtype::U8,
-            vec![2, 32],
-            [[1; 32], [2; 32]].as_flattened(),
-        )
-        .unwrap();
-        let index = safetensors::serialize([("shard_hashes", hashes)], None).unwrap();
-        let mut upload = disk.upload(sha256(&[&index]), index.len() as u64, 0).unwrap();
-        upload.write(&index).unwrap();
-        upload.commit().unwrap();
-        let mut old = BTreeSet::from([[1; 32], [2; 32], [3; 32]]);
-        exclude_shards(&disk, &sha256(&[&index]), &mut old).unwrap();
-        assert_eq!(old, BTreeSet::from([[3; 32]]));
-    }
-
-    #[test]
-    fn a_training_names_its_data_and_its_results() {
-        let state = rows::state(vec![Kind::CreateAccount(CreateAccount::default())]);
-        let mut row = rows::settled();
-        let made = Made { weights: [5; 32], momentum: [6; 32], watch_correct: 0, watch_total: 0 };
-        row.members[0].vote = Some(Vote::Made(made));
-        let mut old = BTreeSet::from([row.spec.dataset, [5; 32], [6; 32], [7; 32]]);
-        exclude_training_job(&state, &row, &mut old);
-        assert_eq!(old, BTreeSet::from([[7; 32]]));
-    }
-
-    #[test]
-    fn a_job_is_kept_while_open_and_for_a_period_after_closing() {
-        let submit = v1::SubmitArray {
-            name: "a".to_owned(),
-            tasks: 1,
-            cores: 1,
-            held: true,
-            program: Some(v1::Program::default()),
-            ..Default::default()
-        };
-        let mut commands = vec![
-            Kind::CreateAccount(CreateAccount::default()),
-            Kind::SubmitArray(Box::new(submit)),
-        ];
-        let open = rows::state(commands.clone());
-        let job = open.newest_job_ids().next().unwrap();
-        assert!(Inventory::new(&open, u64::MAX).keeps(job));
-        commands.push(Kind::CancelJob(v1::CancelJob { job: job.0.into() }));
-        let closed = rows::state(commands.clone());
-        let closed_ms = closed.closed_ms(job).unwrap();
-        assert_eq!(
-            [closed_ms, closed_ms + 1]
-                .map(|before_ms| Inventory::new(&closed, before_ms).keeps(job)),
-            [true, false]
-        );
-        commands.push(Kind::DeleteJob(v1::DeleteJob { job: job.0.into() }));
-        assert!(!Inventory::new(&rows::state(commands), 0).keeps(job));
-    }
-}
+mod tests;

@@ -3,6 +3,7 @@
 //! | name | contents |
 //! |---|---|
 //! | `snapshot` | the replicated state |
+//! | `records` | the retired jobs, offers, agreements and blocks, without their index |
 //! | `history` | the account statements up to that snapshot |
 //! | `artifacts` | the stored files, with their readers and holders |
 //! | `segments`, `genesis` | the log archive, for audits |
@@ -19,18 +20,23 @@ use super::{
 use crate::{
     artifacts::{AUDIENCES_FILE, USAGE_FILE},
     data_dir::{self, DataDirError, PRIVATE, io_error},
-    history,
+    history, records,
 };
 use matrixai_proto::envelope::Signer;
 use std::{
     fs::{self, File, TryLockError},
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 /// The name of the snapshot in a backup.
 pub const SNAPSHOT: &str = "snapshot";
 const ARTIFACTS: &str = "artifacts";
 const HISTORY: &str = "history";
+const RECORDS: &str = "records";
+/// The time that the coordinator has to write the tiles of the snapshot, which may be another member's.
+const TILES_WAIT: Duration = Duration::from_secs(10);
+const TILES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const GENESIS: &str = "genesis";
 const NODE_KEY: &str = "node.key";
 
@@ -107,6 +113,11 @@ impl Backup {
         data_dir::write(&artifacts.join(AUDIENCES_FILE), &audiences, PRIVATE)?;
         copier.file(Path::new(ARTIFACTS).join(USAGE_FILE))?;
 
+        let deadline = Instant::now() + TILES_WAIT;
+        while missing_tiles(data, &summary)? > 0 && Instant::now() < deadline {
+            std::thread::sleep(TILES_POLL_INTERVAL);
+        }
+        copier.directory(RECORDS)?;
         let (path, end) = (data.join(HISTORY), (summary.index, summary.movements));
         history::copy_index(&path, &directory.join(HISTORY), summary.cluster_id, end)
             .map_err(|reason| BackupError::Statements { path, reason })?;
@@ -150,8 +161,17 @@ pub fn statements_from(backup: &Path) -> Result<u64, BackupError> {
         .map_err(|reason| BackupError::Statements { path, reason })
 }
 
-/// Creates the data directory of the member with this key, and returns its node id. The state and the
-/// statements come from `backup`.
+/// Returns how many of a snapshot's tiles of records a backup or a data directory lacks.
+///
+/// # Errors
+/// Fails if its records cannot be read.
+pub fn missing_tiles(directory: &Path, snapshot: &SnapshotSummary) -> Result<u64, BackupError> {
+    records::missing_tiles(&directory.join(RECORDS), snapshot.record_tiles)
+        .map_err(|error| BackupError::Records(error.to_string()))
+}
+
+/// Creates the data directory of the member with this key, and returns its node id. The state, the
+/// records and the statements come from `backup`.
 ///
 /// `own` is a backup that was made on that member. It supplies the certificates and the artifacts,
 /// because each artifact is only certain to be on a majority of the members.
@@ -168,6 +188,7 @@ pub fn restore(
         let copier = Copier::new(backup, data);
         copier.directory(Path::new(HISTORY).join("rows"))?;
         copier.directory(HISTORY)?;
+        copier.directory(RECORDS)?;
         let copier = Copier::new(own.unwrap_or(backup), data);
         copy_artifacts(&copier)?;
         copier.directory(ARTIFACTS)?;

@@ -32,6 +32,7 @@ use matrixai_state::{
     custody::{AccessScope, Contents},
     disputes::{Player, Side},
     ids::{AccountId, DisputeId, JobId, Key, MachineId},
+    machines::Lease,
 };
 use matrixai_transport::Caller;
 use std::{cell::Cell, pin::Pin, time::Duration};
@@ -109,6 +110,7 @@ impl Artifacts for ArtifactsService {
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
         let _reservation = self.reserve_quota(&from, sha256, header.size)?;
+        self.charge_budget(&from, header.size.saturating_sub(header.offset))?;
         let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
         let stored = put.await;
@@ -181,7 +183,7 @@ impl Artifacts for ArtifactsService {
                     .collect(),
             },
             Presence::Complete(size)
-                if read_access::may_read_locally(&self.shared, claim.as_ref(), &sha256) =>
+                if read_access::may_read_now(&self.shared, claim.as_ref(), &sha256).await =>
             {
                 StatReply { complete: true, size, ..StatReply::default() }
             }
@@ -215,6 +217,25 @@ struct Uploader {
 }
 
 impl ArtifactsService {
+    /// Charges an upload for an unfunded account to the common budget of such accounts. The benchmark
+    /// results that the network asks a machine for are exempt.
+    fn charge_budget(&self, from: &Uploader, bytes: u64) -> Result<(), Status> {
+        let (state, Some(holder)) = (self.shared.stale_view()?, from.holder) else { return Ok(()) };
+        if let Signer::Machine(machine, _) = from.signer
+            && state.machine(machine).is_some_and(|row| {
+                let is_drilling =
+                    row.slot.is_some_and(|slot| matches!(slot.lease, Lease::Drill { .. }));
+                !row.is_free()
+                    || holder == Holder::loose(holder.account)
+                        && (is_drilling || state.has_blocks())
+            })
+        {
+            return Ok(());
+        }
+        let is_from_machine = matches!(from.signer, Signer::Machine(..));
+        self.shared.log_budget().charge_upload(&state, (holder.account, is_from_machine), bytes)
+    }
+
     /// Builds the description of an uploader that the artifact store needs.
     async fn upload_source(
         &self,
@@ -524,9 +545,10 @@ fn status(error: ArtifactError) -> Status {
         ArtifactError::Protocol(_) => Code::InvalidArgument,
         ArtifactError::Interrupted(_) => Code::Aborted,
         ArtifactError::Busy(_) => Code::ResourceExhausted,
-        ArtifactError::NoQuorum { .. } | ArtifactError::Unanswered(_) | ArtifactError::Stopping => {
-            Code::Unavailable
-        }
+        ArtifactError::NoQuorum { .. }
+        | ArtifactError::Unanswered(_)
+        | ArtifactError::Records(_)
+        | ArtifactError::Stopping => Code::Unavailable,
         ArtifactError::Unknown(_) => Code::NotFound,
     };
     if code == Code::Internal {

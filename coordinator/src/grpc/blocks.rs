@@ -2,7 +2,12 @@
 //! election tickets from machines and sends them a block's starting state.
 
 use super::{convert, market::query_blocking, stopping::UntilShutdown};
-use crate::{core::PresentedTicket, ingress, shared::Shared};
+use crate::{
+    core::PresentedTicket,
+    ingress,
+    records::{Lookup, Reader, RecordError},
+    shared::Shared,
+};
 use matrixai_proto::{
     envelope::READ,
     v1::{
@@ -14,6 +19,7 @@ use matrixai_proto::{
 use matrixai_state::{
     blocks::light::NoProof,
     ids::{JobId, Key, MachineId},
+    records::block_id,
     snapshot::Chunks,
 };
 use prost::Message as _;
@@ -52,6 +58,21 @@ impl Blocks for BlocksService {
     ) -> Result<Response<ListBlocksReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let ListBlocksRequest { number, limit } = request.into_inner();
+        let state = match state
+            .blocks()
+            .next()
+            .filter(|oldest| (1..oldest.header.number).contains(&number))
+        {
+            Some(_) => {
+                let restore = move |reader: &Reader<'_>| {
+                    let mut state = reader.view().clone();
+                    reader.restore(&mut state, Lookup::Block, block_id(number))?;
+                    Ok(Arc::new(state))
+                };
+                self.shared.read_records(Arc::clone(&state), restore).await?
+            }
+            None => Arc::clone(&state),
+        };
         let wanted = state.blocks().rev().filter(|row| number == 0 || row.header.number == number);
         let wanted = wanted.take(convert::limit(limit, convert::LIST_DEFAULT));
         let blocks: Vec<_> = wanted.map(|row| convert::blocks::block(&state, row)).collect();
@@ -156,7 +177,8 @@ impl Blocks for BlocksService {
     ) -> Result<Response<ReceiptProof>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let job = JobId(convert::id("job", &request.into_inner().job)?);
-        query_blocking(state, move |state| state.prove_receipt(job))
+        self.shared
+            .read_records(state, move |reader| Ok(prove_receipt(reader, job)?))
             .await?
             .map(Response::new)
             .map_err(|reason| match reason {
@@ -164,4 +186,22 @@ impl Blocks for BlocksService {
                 NoProof::Never | NoProof::Unlinked => Status::not_found(reason.to_string()),
             })
     }
+}
+
+/// Proves a receipt from the blocks in the state, or else from the retired blocks that have it.
+fn prove_receipt(
+    reader: &Reader<'_>,
+    job: JobId,
+) -> Result<Result<ReceiptProof, NoProof>, RecordError> {
+    let mut state = reader.view().clone();
+    let mut proof = state.prove_receipt(job);
+    let mut blocks = reader.find(Lookup::Receipt, &(job.0..=job.0), None);
+    while matches!(proof, Err(NoProof::Never)) {
+        let Some((_, position)) = blocks.next().transpose()? else {
+            return reader.check_absence().map(|()| proof);
+        };
+        reader.restore(&mut state, Lookup::Block, reader.subject_at(position)?)?;
+        proof = state.prove_receipt(job);
+    }
+    Ok(proof)
 }

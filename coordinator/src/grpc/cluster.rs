@@ -1,13 +1,12 @@
 //! The `Cluster` service: bootstrap, status, leadership transfer, the event feed, backups, and the
 //! log export for auditors.
 
-use super::{
-    convert, market::query_blocking, stopping::UntilShutdown, transfer_slot::TransferSlot,
-};
+use super::{convert, forwarding, stopping::UntilShutdown, transfer_slot::TransferSlot};
 use crate::{
     bootstrap::BootstrapKey,
     certification, clock, ingress, installer,
     quorum::NoSpace,
+    records::Reader,
     shared::{Running, Shared},
 };
 use matrixai_consensus::Members;
@@ -18,7 +17,8 @@ use matrixai_proto::{
         FindIdReply, FindIdRequest, GetGenesisReply, GetGenesisRequest, GetPolicyReply,
         GetPolicyRequest, GetStatusReply, GetStatusRequest, InitReply, InitRequest,
         ListEventsReply, ListEventsRequest, NodeStatus, SaveSnapshotRequest, TransferClaim,
-        TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest, cluster_server::Cluster,
+        TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest,
+        cluster_client::ClusterClient, cluster_server::Cluster,
     },
 };
 use matrixai_state::{
@@ -180,9 +180,12 @@ impl Cluster for ClusterService {
         request: Request<FindIdRequest>,
     ) -> Result<Response<FindIdReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let FindIdRequest { kind, digits } = request.into_inner();
-        let ids = query_blocking(state, move |state| convert::ids(state, &kind, &digits)).await??;
-        Ok(Response::new(FindIdReply { ids }))
+        let wanted = request.get_ref().clone();
+        let find =
+            move |reader: &Reader<'_>| Ok(FindIdReply { ids: convert::ids(reader, &wanted)? });
+        let own = self.shared.read_records(Arc::clone(&state), find).await;
+        let call = |to, request| async move { ClusterClient::new(to).find_id(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &state), (&request, own), call).await
     }
 
     async fn get_installer(

@@ -7,13 +7,16 @@ mod admin;
 mod arrays;
 pub(crate) mod blocks;
 mod catalog;
+mod dispute_list;
 mod disputes;
 mod drilling;
 mod economy;
 mod ids;
+mod job_list;
 mod jobs;
 mod machines;
 mod market;
+mod paging;
 mod pools;
 mod power;
 mod requests;
@@ -24,14 +27,17 @@ mod verification;
 pub(crate) use admin::policy;
 pub(crate) use arrays::{explained, part, planned, reports};
 pub(crate) use catalog::{catalog_entry, catalog_page};
-pub(crate) use disputes::{dispute, dispute_list};
+pub(crate) use dispute_list::dispute_list;
+pub(crate) use disputes::dispute;
 pub(crate) use drilling::{drilling, unit};
 pub(crate) use economy::economy;
 pub(crate) use ids::ids;
-pub(crate) use jobs::{AnyJob, job_list};
+pub(crate) use job_list::job_list;
+pub(crate) use jobs::AnyJob;
 pub(crate) use machines::{fill_measured_times, machine_list};
 pub(crate) use market::{
-    explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades,
+    explained_machine, explanation, listing, offer_list, offers, orders, outlook, suggestion,
+    trades,
 };
 pub(crate) use pools::{pool, pool_list};
 pub(crate) use power::{leaders, power};

@@ -1,8 +1,8 @@
 //! Answers and signs queries about the certified state, and collects the other voters' answers, so that a
 //! caller needs to reach only one coordinator and believes none.
 
-use super::{accounts, assignments, convert, forwarding, market::query_blocking, streams};
-use crate::{core::Event, ingress, shared::Shared};
+use super::{accounts, assignments, convert, forwarding, streams};
+use crate::{core::Event, ingress, records::Reader, shared::Shared};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::{
     endorsement::{Endorsements, NONCE_BYTES_MAX, QUERIES_MAX, REPLY_BYTES_MAX},
@@ -85,20 +85,30 @@ async fn own(shared: &Shared, request: &EndorseRequest) -> Result<Endorsement, S
     let is_slow =
         queries.iter().any(|query| matches!(query.kind, Some(Kind::Offers(_) | Kind::Receipt(_))));
     let answers = match is_slow {
-        true => query_blocking(state, move |state| answers(state, &queries)).await??,
-        false => answers(&state, &queries)?,
+        true => {
+            shared
+                .read_records(state, move |reader| answers(reader.view(), Some(reader), &queries))
+                .await?
+        }
+        false => answers(&state, None, &queries)?,
     };
     Ok(request.endorse(shared.node_signer(), &cluster_id, answers))
 }
 
-fn answers(state: &State, queries: &[v1::Query]) -> Result<Vec<Vec<u8>>, Status> {
+/// Answers queries. Those about offers and receipts need the `records` of the state.
+fn answers(
+    state: &State,
+    records: Option<&Reader<'_>>,
+    queries: &[v1::Query],
+) -> Result<Vec<Vec<u8>>, Status> {
     let mut pending: BTreeMap<MachineId, Vec<Assignment>> = BTreeMap::new();
     let (mut answers, mut bytes) = (Vec::new(), 0);
     for query in queries {
         let unknown =
             || Status::invalid_argument("this coordinator does not know the kind of a query");
-        let answer = answer(state, query.kind.as_ref().ok_or_else(unknown)?, &mut pending)?
-            .unwrap_or_default();
+        let answer =
+            answer(state, records, query.kind.as_ref().ok_or_else(unknown)?, &mut pending)?
+                .unwrap_or_default();
         bytes += answer.len();
         if bytes > REPLY_BYTES_MAX / 4 {
             return Err(Status::invalid_argument(format!(
@@ -114,17 +124,21 @@ fn answers(state: &State, queries: &[v1::Query]) -> Result<Vec<Vec<u8>>, Status>
 /// Answers one query. `pending` caches the assignments of the machines that earlier queries named.
 fn answer(
     state: &State,
+    records: Option<&Reader<'_>>,
     query: &Kind,
     pending: &mut BTreeMap<MachineId, Vec<Assignment>>,
 ) -> Result<Option<Vec<u8>>, Status> {
+    let reader = || records.ok_or_else(|| Status::internal("the query needs the records"));
     Ok(match query {
         Kind::Account(account) => {
             let row = accounts::account_id(state, account).ok().and_then(|id| state.account(id));
             row.map(|row| convert::account(state, row).encode_to_vec())
         }
         Kind::Offers(v1::OffersQuery { all, owner }) => {
-            let offers = convert::offers(state, convert::optional_id("owner", owner)?, *all);
-            Some(v1::ListOffersReply { offers }.encode_to_vec())
+            let request =
+                v1::ListOffersRequest { all: *all, owner: owner.clone(), ..Default::default() };
+            let offers = convert::offer_list(reader()?, &request)?.offers;
+            Some(v1::ListOffersReply { offers, next_cursor: Vec::new() }.encode_to_vec())
         }
         Kind::Outcome(v1::OutcomeQuery { key, command_id, payload_sha256 }) => {
             state.recorded_outcomes_of(key, command_id, payload_sha256).map(|(index, outcomes)| {
@@ -147,10 +161,12 @@ fn answer(
         }
         Kind::Stream(claim) => streams::grant(state, claim).map(|grant| grant.encode_to_vec()),
         Kind::Receipt(job) => {
-            let job = convert::AnyJob::by_id(state, JobId(convert::id("job", job)?))
-                .filter(convert::AnyJob::closed);
+            // A coordinator that may lack the job's record fails here, and so endorses no empty answer.
+            let (id, mut state) = (JobId(convert::id("job", job)?), state.clone());
+            reader()?.restore_job(&mut state, id)?;
+            let job = convert::AnyJob::by_id(&state, id).filter(convert::AnyJob::closed);
             job.map(|job| {
-                matrixai_views::signed_receipt_fields(&job.to_wire(state), state.tolerates())
+                matrixai_views::signed_receipt_fields(&job.to_wire(&state), state.tolerates())
                     .to_string()
                     .into_bytes()
             })

@@ -1,4 +1,5 @@
-//! Forwards calls about soft state that only one coordinator holds. A call is forwarded at most
+//! Forwards calls about soft state that only one coordinator holds, and
+//! queries about records that this coordinator lacks. A call is forwarded at most
 //! once, with the caller's own claim, so a client needs to reach only one member of the cluster.
 
 use crate::shared::Shared;
@@ -10,6 +11,9 @@ use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport:
 /// The metadata key that marks a forwarded request, which is never forwarded again. It grants no
 /// rights.
 const FORWARDED: &str = "matrixai-forwarded";
+
+/// The time that other coordinators have to answer a query from their records.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED)
@@ -49,4 +53,24 @@ where
         }
     }
     None
+}
+
+/// Returns this coordinator's `own` answer to a query, or another coordinator's if this one lacks a record
+/// that the answer depends on.
+pub(super) async fn unless_records_are_missing<T: Clone, R, Call>(
+    (shared, state): (&Shared, &State),
+    (request, own): (&Request<T>, Result<R, Status>),
+    call: impl Fn(Channel, Request<T>) -> Call,
+) -> Result<Response<R>, Status>
+where
+    Call: Future<Output = Result<Response<R>, Status>>,
+{
+    match own {
+        // With tolerance, an honest coordinator must not pass on an answer that it cannot verify.
+        Err(status) if status.code() == Code::Unavailable && state.tolerates() == 0 => {
+            let limits = (RECORDS_TIMEOUT, Code::NotFound);
+            ask_others((shared, state), request, limits, call).await.unwrap_or(Err(status))
+        }
+        own => own.map(Response::new),
+    }
 }

@@ -142,7 +142,7 @@ pub(super) async fn progress(
     // The figures are soft state, so a known job needs no linearizable read.
     let mut state = shared.stale_view()?;
     if state.job(id).is_none() {
-        state = shared.view_for(request.metadata()).await?;
+        state = shared.with_job(shared.view_for(request.metadata()).await?, id).await?;
     }
     let Some(job) = state.step_job(id) else {
         let known = convert::AnyJob::by_id(&state, id);

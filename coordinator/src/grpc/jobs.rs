@@ -8,7 +8,10 @@ use super::{
     read_access,
     stopping::UntilShutdown,
 };
-use crate::shared::Shared;
+use crate::{
+    records::{Reader, recall},
+    shared::Shared,
+};
 use matrixai_proto::envelope::INFERENCE_ATTESTATION;
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListDisputesReply,
@@ -17,13 +20,10 @@ use matrixai_proto::v1::{
     jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
-use std::{pin::Pin, sync::Arc, time::Duration};
-use tokio::{
-    sync::{mpsc, watch},
-    task::spawn_blocking,
-};
+use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataMap, transport::Channel};
 
 /// The maximum number of updates queued for a slow reader. Later changes are merged into the next
 /// update.
@@ -36,10 +36,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time that a machine has to return a running task's output.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The greatest size of another coordinator's reply, in bytes.
+const FORWARDED_BYTES_MAX: usize = 64 << 20;
+
+/// The greatest number of retired jobs that one dry run restores.
+const SOURCES_MAX: usize = 4_096;
+
 /// The implementation of the `Jobs` gRPC service.
 #[derive(Debug)]
 pub(crate) struct JobsService {
     pub(crate) shared: Shared,
+}
+
+impl JobsService {
+    /// Returns a request's job, and a view that has all its rows if it exists.
+    async fn job_view(
+        &self,
+        metadata: &MetadataMap,
+        job: &[u8],
+    ) -> Result<(JobId, Arc<State>), Status> {
+        let view = self.shared.view_for(metadata).await?;
+        let id = JobId(convert::id("job", job)?);
+        Ok((id, self.shared.with_job(view, id).await?))
+    }
 }
 
 #[tonic::async_trait]
@@ -54,25 +73,26 @@ impl Jobs for JobsService {
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
-        let id = JobId(convert::id("job", &request.into_inner().job)?);
-        Ok(Response::new(find_job(&state, id)?.to_wire(&state)))
+        let view = self.shared.view_for(request.metadata()).await?;
+        let own = own_job(&self.shared, Arc::clone(&view), &request.get_ref().job).await;
+        let call = |to, request| async move { client(to).get_job(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &view), (&request, own), call).await
     }
 
     async fn attest_training(
         &self,
         request: Request<GetJobRequest>,
     ) -> Result<Response<Envelope>, Status> {
-        attestation::signed(&self.shared, self.get_job(request).await?.into_inner())
-            .map(Response::new)
+        let view = self.shared.view_for(request.metadata()).await?;
+        let job = own_job(&self.shared, view, &request.get_ref().job).await?;
+        attestation::signed(&self.shared, job).map(Response::new)
     }
 
     async fn attest_inference(
         &self,
         request: Request<GetJobRequest>,
     ) -> Result<Response<Envelope>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
-        let id = JobId(convert::id("job", &request.into_inner().job)?);
+        let (id, state) = self.job_view(request.metadata(), &request.get_ref().job).await?;
         let record = query_blocking(state, move |state| {
             state.array(id).and_then(|row| {
                 let is_decided =
@@ -93,29 +113,35 @@ impl Jobs for JobsService {
         request: Request<ListDisputesRequest>,
     ) -> Result<Response<ListDisputesReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        query_blocking(state, move |state| convert::dispute_list(state, request.get_ref()))
-            .await?
-            .map(Response::new)
+        let wanted = request.get_ref().clone();
+        let list = move |reader: &Reader<'_>| convert::dispute_list(reader, &wanted);
+        let own = self.shared.read_records(Arc::clone(&state), list).await;
+        let call = |to, request| async move { client(to).list_disputes(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &state), (&request, own), call).await
     }
 
     async fn list_reports(
         &self,
         request: Request<ListReportsRequest>,
     ) -> Result<Response<ListReportsReply>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
-        let ListReportsRequest { job, from, limit } = request.into_inner();
-        let id = JobId(convert::id("job", &job)?);
-        let reports =
-            convert::reports(&state, id, from, convert::limit(limit, convert::LIST_DEFAULT));
-        reports.map(Response::new).ok_or_else(|| convert::unknown_array(&state, id))
+        let view = self.shared.view_for(request.metadata()).await?;
+        let ListReportsRequest { job, from, limit } = request.get_ref();
+        let (id, limit) =
+            (JobId(convert::id("job", job)?), convert::limit(*limit, convert::LIST_DEFAULT));
+        let own = self.shared.with_job(Arc::clone(&view), id).await.and_then(|state| {
+            convert::reports(&state, id, *from, limit)
+                .ok_or_else(|| convert::unknown_array(&state, id))
+        });
+        let call = |to, request| async move { client(to).list_reports(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &view), (&request, own), call).await
     }
 
     async fn explain_array(
         &self,
         request: Request<ExplainArrayRequest>,
     ) -> Result<Response<ExplainArrayReply>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
-        Ok(Response::new(convert::explained(&state, &request.into_inner().job)?))
+        let (id, state) = self.job_view(request.metadata(), &request.get_ref().job).await?;
+        Ok(Response::new(convert::explained(&state, &id.0)?))
     }
 
     async fn plan_arrays(
@@ -125,17 +151,25 @@ impl Jobs for JobsService {
         let state = self.shared.view_for(request.metadata()).await?;
         // Planning runs on a blocking thread, because a thousand jobs on a thousand machines take a
         // while.
-        let planned = spawn_blocking(move || convert::planned(&state, request.into_inner())).await;
-        planned.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+        let plan = move |reader: &Reader<'_>| {
+            let (mut state, wanted) = (reader.view().clone(), request.into_inner());
+            let sources: BTreeSet<JobId> = wanted.arrays.iter().flat_map(recall::sources).collect();
+            for job in
+                sources.into_iter().filter(|job| !reader.view().is_resident(*job)).take(SOURCES_MAX)
+            {
+                reader.restore_job(&mut state, job)?;
+            }
+            convert::planned(&state, wanted)
+        };
+        self.shared.read_records(state, plan).await.map(Response::new)
     }
 
     async fn look_at_task(
         &self,
         request: Request<LookAtTaskRequest>,
     ) -> Result<Response<TaskRecord>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
         let LookAtTaskRequest { job, task, part, claim } = request.get_ref().clone();
-        let id = JobId(convert::id("job", &job)?);
+        let (id, state) = self.job_view(request.metadata(), &job).await?;
         let row = state.array(id).ok_or_else(|| convert::unknown_array(&state, id))?;
         read_access::check_job(&state, claim.as_ref(), id)?;
         let nothing =
@@ -157,27 +191,24 @@ impl Jobs for JobsService {
         request: Request<ListJobsRequest>,
     ) -> Result<Response<ListJobsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        // The listing runs on a blocking thread, because a rare status filter scans all jobs.
-        let shared = self.shared.clone();
-        query_blocking(state, move |state| {
-            convert::job_list(state, shared.catalogue(), request.get_ref())
-        })
-        .await?
-        .map(Response::new)
+        let wanted = request.get_ref().clone();
+        let list = move |reader: &Reader<'_>| convert::job_list(reader, &wanted);
+        let own = self.shared.read_records(Arc::clone(&state), list).await;
+        let call = |to, request| async move { client(to).list_jobs(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &state), (&request, own), call).await
     }
 
     async fn watch_job(
         &self,
         request: Request<GetJobRequest>,
     ) -> Result<Response<Self::WatchJobStream>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
-        let id = JobId(convert::id("job", &request.into_inner().job)?);
+        let (id, state) = self.job_view(request.metadata(), &request.get_ref().job).await?;
         find_job(&state, id)?;
-        let views = self.shared.subscribe()?;
+        let (shared, views) = (self.shared.clone(), self.shared.subscribe()?);
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
         tokio::spawn(async move {
             tokio::select! {
-                () = watch_changes(id, state, views, &sender) => {}
+                () = watch_changes(&shared, (id, state), views, &sender) => {}
                 () = sender.closed() => {}
             }
         });
@@ -204,14 +235,14 @@ async fn ask_peers_for_output(
 
 /// Sends the job as it is in `state`, then again after each change, until the job closes.
 async fn watch_changes(
-    id: JobId,
-    mut state: Arc<State>,
+    shared: &Shared,
+    (id, mut state): (JobId, Arc<State>),
     mut views: watch::Receiver<Arc<State>>,
     changes: &mpsc::Sender<Result<Job, Status>>,
 ) {
     let mut sent: Option<(AnyJob, bool)> = None;
     loop {
-        // The job always exists, because jobs are never removed and views only advance.
+        // The job always exists, because views only advance and a retired job is restored.
         let Some(job) = AnyJob::by_id(&state, id) else { return };
         // A training's reason also depends on the space in the stores.
         let is_stalled = state.are_trainings_stalled();
@@ -229,11 +260,25 @@ async fn watch_changes(
         // This coordinator's published views may initially be older than the linearizable view that
         // started the watch.
         let index = state.index();
-        match views.wait_for(|view| view.index() > index).await {
-            Ok(view) => state = Arc::clone(&view),
-            Err(_) => return,
+        let newer = views.wait_for(|view| view.index() > index).await.map(|view| Arc::clone(&view));
+        let Ok(view) = newer else { return };
+        match shared.with_job(view, id).await {
+            Ok(view) => state = view,
+            Err(status) => return drop(changes.send(Err(status)).await),
         }
     }
+}
+
+/// Returns a job from this coordinator's own state or records.
+async fn own_job(shared: &Shared, view: Arc<State>, job: &[u8]) -> Result<Job, Status> {
+    let id = JobId(convert::id("job", job)?);
+    let state = shared.with_job(view, id).await?;
+    Ok(find_job(&state, id)?.to_wire(&state))
+}
+
+/// Returns a client for another coordinator, whose replies are as large as this one's can be.
+fn client(to: Channel) -> JobsClient<Channel> {
+    JobsClient::new(to).max_decoding_message_size(FORWARDED_BYTES_MAX)
 }
 
 fn find_job(state: &State, id: JobId) -> Result<AnyJob, Status> {

@@ -1,14 +1,15 @@
 //! The `Market` service: machines, their verified speeds, offers, orders and prices.
 
-use super::convert;
-use crate::shared::Shared;
+use super::{convert, forwarding};
+use crate::{records::Reader, shared::Shared};
 use matrixai_proto::v1::{
     CatalogEntry, ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply,
     ExplainOfferRequest, ExplainOrderReply, ExplainOrderRequest, GetCatalogEntryRequest,
     GetPoolReply, GetPoolRequest, ListCatalogReply, ListCatalogRequest, ListMachinesReply,
     ListMachinesRequest, ListOffersReply, ListOffersRequest, ListOrdersReply, ListOrdersRequest,
     ListPoolsReply, ListPoolsRequest, ListTradesReply, ListTradesRequest, SearchOffersReply,
-    SearchOffersRequest, SuggestPriceReply, SuggestPriceRequest, market_server::Market,
+    SearchOffersRequest, SuggestPriceReply, SuggestPriceRequest, market_client::MarketClient,
+    market_server::Market,
 };
 use matrixai_state::{
     State,
@@ -98,9 +99,8 @@ impl Market for MarketService {
         request: Request<ListOffersRequest>,
     ) -> Result<Response<ListOffersReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let request = request.into_inner();
-        let owner = convert::optional_id("owner", &request.owner)?;
-        Ok(Response::new(ListOffersReply { offers: convert::offers(&state, owner, request.all) }))
+        let list = move |reader: &Reader<'_>| convert::offer_list(reader, request.get_ref());
+        self.shared.read_records(state, list).await.map(Response::new)
     }
 
     async fn list_trades(
@@ -121,12 +121,11 @@ impl Market for MarketService {
         request: Request<ListOrdersRequest>,
     ) -> Result<Response<ListOrdersReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let request = request.into_inner();
-        let account = convert::optional_id("account", &request.account)?;
-        // The listing runs on a blocking thread because it scans every agreement ever made.
-        query_blocking(state, move |state| convert::orders(state, account, request.all))
-            .await
-            .map(Response::new)
+        let wanted = request.get_ref().clone();
+        let list = move |reader: &Reader<'_>| convert::orders(reader, &wanted);
+        let own = self.shared.read_records(Arc::clone(&state), list).await;
+        let call = |to, request| async move { MarketClient::new(to).list_orders(request).await };
+        forwarding::unless_records_are_missing((&self.shared, &state), (&request, own), call).await
     }
 
     async fn list_pools(

@@ -5,7 +5,7 @@
 use super::{peer_processes::PeerProcesses, stopping::UntilShutdown};
 use crate::{ingress, shared::Shared};
 use matrixai_proto::v1::{
-    FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece,
+    self, FetchSegmentRequest, FetchSnapshotRequest, PeerAck, PeerClaim, PeerFrame, SegmentPiece,
     StoreReply, StoreRequest, peer_server,
 };
 use matrixai_transport::Caller;
@@ -98,6 +98,18 @@ impl peer_server::Peer for PeerService {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         super::snapshots::fetch(&self.shared, request).await.map(Response::new)
+    }
+
+    async fn fetch_tiles(
+        &self,
+        request: Request<v1::FetchTilesRequest>,
+    ) -> Result<Response<v1::FetchTilesReply>, Status> {
+        let v1::FetchTilesRequest { claim, first, end } = request.get_ref().clone();
+        self.shared.check_peer_claim(claim.as_ref(), request.extensions().get())?;
+        let (view, records) = (self.shared.stale_view()?, self.shared.running()?.records.clone());
+        let served =
+            super::market::query_blocking(view, move |view| records.serve(view, first..end));
+        Ok(Response::new(served.await??))
     }
 
     async fn fetch_segment(

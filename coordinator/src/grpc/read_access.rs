@@ -1,7 +1,12 @@
 //! Authenticates requests for private data and checks the caller's read access.
 
 use super::convert;
-use crate::{artifacts::ArtifactError, ingress, shared::Shared};
+use crate::{
+    artifacts::ArtifactError,
+    ingress,
+    records::{Lookup, Reader},
+    shared::Shared,
+};
 use matrixai_proto::{
     envelope::{PEER, READ},
     v1::{Envelope, ReadClaim},
@@ -9,11 +14,12 @@ use matrixai_proto::{
 use matrixai_protocol::Hash;
 use matrixai_state::{
     Signer, State,
-    custody::AccessScope,
+    custody::{AccessScope, Contents},
     ids::{JobId, Key},
 };
 use matrixai_transport::Caller;
 use prost::Message as _;
+use std::{cell::RefCell, sync::Arc};
 use tonic::Status;
 
 /// Whether a request comes from another coordinator, which may read everything because it stores
@@ -25,7 +31,7 @@ pub(super) fn is_peer(shared: &Shared, claim: Option<&Envelope>, caller: Option<
 
 /// Whether the claim's signer may read an artifact, judging only by this coordinator's local
 /// knowledge.
-pub(super) fn may_read_locally(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
+fn may_read_locally(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
     shared.artifacts().audiences().allows(hash, |_| false)
         || shared
             .stale_view()
@@ -54,8 +60,56 @@ pub(super) async fn check_artifact(
     shared.artifacts().sync_audiences(*hash).await.map_err(status)?;
     // The view is linearizable because a very recent lease or reader may be missing from the local
     // state.
-    let state = shared.view().await?;
+    let state = with_retired_jobs(shared, shared.view().await?, claim, hash).await?;
     if may_read(shared, &state, claim, hash)? { Ok(()) } else { Err(private()) }
+}
+
+/// Works like [`may_read_locally`], and also consults this coordinator's records.
+pub(super) async fn may_read_now(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
+    let with_records = async || {
+        let state = with_retired_jobs(shared, shared.stale_view()?, claim, hash).await?;
+        may_read(shared, &state, claim, hash)
+    };
+    may_read_locally(shared, claim, hash) || with_records().await.unwrap_or(false)
+}
+
+/// Adds the retired jobs that decide who reads an artifact to a view: the job that the claim names, and the
+/// verified program whose result the artifact is.
+async fn with_retired_jobs(
+    shared: &Shared,
+    view: Arc<State>,
+    claim: Option<&Envelope>,
+    hash: &Hash,
+) -> Result<Arc<State>, Status> {
+    let withheld = RefCell::new(Vec::new());
+    shared.artifacts().audiences().allows(hash, |scope| {
+        let is_unknown =
+            scope.contents == Contents::Withheld && view.effective_scope(scope).is_none();
+        withheld.borrow_mut().extend(is_unknown.then(|| Lookup::of_vault(scope.vault)));
+        false
+    });
+    let withheld = withheld.into_inner();
+    let claimed = claim.and_then(claimed_job).filter(|job| !view.is_resident(*job));
+    if claim.is_none() || view.records_end() == 0 || claimed.is_none() && withheld.is_empty() {
+        return Ok(view);
+    }
+    let restore = move |reader: &Reader<'_>| {
+        let (mut state, mut jobs) = (reader.view().clone(), Vec::from_iter(claimed));
+        for vault in withheld {
+            match reader.find(Lookup::WithheldVault, &(vault..=vault), None).next().transpose()? {
+                Some((_, position)) => jobs.push(JobId(reader.subject_at(position)?)),
+                None => drop(reader.is_complete()?),
+            }
+        }
+        jobs.into_iter().try_for_each(|job| reader.restore_job(&mut state, job).map(drop))?;
+        Ok(Arc::new(state))
+    };
+    shared.read_records(view, restore).await
+}
+
+/// Returns the job that a claim names as its subject. The claim is only decoded here.
+fn claimed_job(claim: &Envelope) -> Option<JobId> {
+    Some(JobId(ReadClaim::decode(claim.payload.as_slice()).ok()?.subject.try_into().ok()?))
 }
 
 /// Checks that the claim's signer may read the output of a job's tasks.
@@ -116,8 +170,7 @@ fn may_read(
 /// the account may read them. A browser signs one such claim per page, because it cannot sign one
 /// for every file on the page.
 fn output_scope_of_claimed_job(state: &State, claim: &Envelope) -> Option<Option<AccessScope>> {
-    // The claim is only decoded here; its validity is checked once, below.
-    let job = JobId(ReadClaim::decode(claim.payload.as_slice()).ok()?.subject.try_into().ok()?);
+    let job = claimed_job(claim)?;
     let (account @ Signer::Account(_), _) = signer(state, Some(claim), &job.0).ok()?? else {
         return None;
     };

@@ -1,7 +1,7 @@
 //! The `Storage` service, which describes an account's stored data.
 
 use super::{convert, read_access};
-use crate::shared::Shared;
+use crate::{records::Reader, shared::Shared};
 use matrixai_proto::v1::{self, storage_server::Storage};
 use matrixai_state::ids::{AccountId, JobId};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const ITEMS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct StorageService {
     pub(crate) shared: Shared,
-    /// A listing reads all jobs, so only one is made at a time.
+    /// A listing reads all jobs in the state, so only one is made at a time.
     pub(crate) listing: Arc<Semaphore>,
 }
 
@@ -42,16 +42,11 @@ impl Storage for StorageService {
         if !request.totals_only {
             let (permit, shared) =
                 (Arc::clone(&self.listing).acquire_owned().await, self.shared.clone());
-            let list = move || {
-                (
-                    shared.artifacts().items(&state, account, shared.config().artifacts.keep_days),
-                    permit,
-                )
-                    .0
+            let list = move |reader: &Reader<'_>| {
+                let (_permit, keep_days) = (permit, shared.config().artifacts.keep_days);
+                Ok(shared.artifacts().items(reader, account, keep_days)?)
             };
-            reply.items = tokio::task::spawn_blocking(list)
-                .await
-                .map_err(|error| Status::internal(error.to_string()))?;
+            reply.items = self.shared.read_records(state, list).await?;
             reply.item_count = reply.items.len() as u64;
             reply.items.truncate(ITEMS_MAX);
         }
@@ -94,8 +89,8 @@ impl Storage for StorageService {
         request: Request<v1::GetUrlsRequest>,
     ) -> Result<Response<v1::GetUrlsReply>, Status> {
         let job = JobId(convert::id("job", &request.get_ref().job)?);
-        let signatures =
-            self.shared.view().await?.bucket_signatures(job).map(Vec::from).unwrap_or_default();
+        let state = self.shared.with_job(self.shared.view().await?, job).await?;
+        let signatures = state.bucket_signatures(job).map(Vec::from).unwrap_or_default();
         Ok(Response::new(v1::GetUrlsReply { signatures }))
     }
 }

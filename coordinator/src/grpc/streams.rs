@@ -146,7 +146,11 @@ fn authorise<'a>(
         return Err(Status::invalid_argument("an endpoint has 32 bytes, and a stream's id has 16"));
     }
     let id = JobId(convert::id("job", &claim.job)?);
-    let job = state.array(id).ok_or_else(|| convert::unknown_array(state, id))?;
+    let absent = || match state.records_end() > 0 && state.job(id).is_none() {
+        true => Status::not_found(format!("there is no open job {id}")),
+        false => convert::unknown_array(state, id),
+    };
+    let job = state.array(id).ok_or_else(absent)?;
     let signer = Key::try_from(envelope.key.as_slice()).ok().and_then(|key| state.key_role(&key));
     if !claim.peer.is_empty() {
         let is_peer = matches!(signer, Some(Signer::Machine(machine, _)) if peers(state, job).contains(&machine));

@@ -14,6 +14,7 @@ use crate::{
     join::JoinRecord,
     memory,
     quorum::{NodeView, Peer},
+    records::{RecordStore, repair},
     referee::Referee,
     relay::Relay,
     replica::{
@@ -26,6 +27,7 @@ use crate::{
 };
 use matrixai_consensus::{EngineStore, LogStore as _, Node, NodeConfig, Start, gate::GateConfig};
 use matrixai_proto::envelope;
+use matrixai_protocol::sha256;
 use matrixai_state::arrays::Comparison;
 use matrixai_state::{State, rules};
 use std::sync::Arc;
@@ -99,6 +101,9 @@ pub(super) fn start_member(
         .start(&cluster_id, start.index, state.movements())
         .map_err(|error| error.to_string())?;
     shared.events().skip_to(start.index);
+    let (dir, history) = (shared.data_dir().records(), sha256(&[&cluster_id, &era]));
+    let records = RecordStore::open(&dir, Arc::new(OsFiles), history, shared.metrics().clone())
+        .map_err(|error| error.to_string())?;
 
     let archive = Archive::open(Arc::new(OsFiles), &shared.data_dir().segments(), cluster_id);
     let mut archive = archive.map_err(|error| error.to_string())?;
@@ -151,6 +156,7 @@ pub(super) fn start_member(
         directory: directory.clone(),
         events: shared.events().clone(),
         history: shared.history().clone(),
+        records: records.clone(),
         metrics: shared.metrics().clone(),
         live: shared.live().clone(),
         views,
@@ -169,6 +175,7 @@ pub(super) fn start_member(
         segments_kept,
     };
     tokio::spawn(fetcher.run(shared.clone()));
+    tokio::spawn(repair::run(shared.clone(), records.clone()));
     tokio::spawn(findings::run::<Comparison>(shared.clone()));
     tokio::spawn(findings::run::<Hearing>(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
@@ -189,6 +196,7 @@ pub(super) fn start_member(
         views: views_of,
         status: status_of,
         snapshots,
+        records,
         archive_files: segments,
         archived: archived_to,
         block_start: block_start_of,

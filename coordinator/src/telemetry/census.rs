@@ -2,7 +2,7 @@
 //! values, so they must not be summed across coordinators. Every label value is exported even at 0,
 //! so that alerts can rely on it.
 //!
-//! Computing them scans every job, machine, rental and account, so the result is cached for a
+//! Computing them scans every job, machine, rental and account in the state, so the result is cached for a
 //! multiple of the time that the scan took. A small network is scanned on every scrape, and a large
 //! one costs at most a fixed fraction of one core, however often it is scraped.
 
@@ -126,6 +126,7 @@ fn count(state: &State) -> MetricsPage {
     jobs(state, &mut sheet);
     disputes(state, &mut sheet);
     volumes(state, &mut sheet);
+    budgets(state, &mut sheet);
     sheet.0
 }
 
@@ -254,8 +255,11 @@ fn machines(state: &State, sheet: &mut Replicated) {
 
 fn jobs(state: &State, sheet: &mut Replicated) {
     let mut states = zeros(STATES);
-    let (mut waiting, mut running, mut done, mut failed) = (0.0, 0.0, 0.0, 0.0);
-    for row in state.jobs() {
+    let retired = state.retired_totals();
+    let (mut waiting, mut running, mut failed) = (0.0, 0.0, retired.failed_tasks as f64);
+    let mut done = retired.done_tasks.saturating_sub(retired.failed_tasks) as f64;
+    add_retired(&mut states, &retired.jobs);
+    for row in state.newest_jobs() {
         *states.entry(row.state.as_str()).or_default() += 1.0;
     }
     for row in state.newest_job_ids().filter_map(|id| state.array(id)) {
@@ -280,7 +284,11 @@ fn jobs(state: &State, sheet: &mut Replicated) {
 
 fn disputes(state: &State, sheet: &mut Replicated) {
     let (mut stages, mut verdicts) = (zeros(STAGES), zeros(VERDICTS));
-    for row in state.disputes() {
+    let retired = state.retired_totals();
+    add_retired(&mut verdicts, &retired.verdicts);
+    stages.insert("closed", retired.verdicts.values().sum::<u64>() as f64);
+    let disputes = || state.disputes().filter(|row| !state.is_recalled(row.job));
+    for row in disputes() {
         *stages.entry(row.stage.as_str()).or_default() += 1.0;
         if let Some(verdict) = row.verdict {
             *verdicts.entry(verdict.as_str()).or_default() += 1.0;
@@ -293,10 +301,14 @@ fn disputes(state: &State, sheet: &mut Replicated) {
         "verdict",
         verdicts,
     );
-    let parties = state.disputes().flat_map(|row| &row.parties);
+    let parties = disputes().flat_map(|row| &row.parties);
     let convicted = parties.filter(|party| party.is_convicted && party.machine().is_some()).count();
     let help = "Number of times that the referee has proven a machine wrong";
-    sheet.one("matrixai_dispute_convictions", help, convicted as f64);
+    sheet.one(
+        "matrixai_dispute_convictions",
+        help,
+        (convicted as u64 + retired.convictions) as f64,
+    );
     let help = "Number of machines whose pay is in escrow, because they did not move in a dispute";
     sheet.one("matrixai_dispute_escrows", help, state.escrows().count() as f64);
     let help = "1 if too few coordinators can store evidence, which stops the clocks of disputes";
@@ -313,8 +325,35 @@ fn volumes(state: &State, sheet: &mut Replicated) {
     sheet.one(
         "matrixai_volume_saves_lost",
         "Number of times that a job left its machine without the final save of a volume",
-        lost as f64,
+        (lost as u64 + state.retired_totals().lost_saves) as f64,
     );
+}
+
+fn budgets(state: &State, sheet: &mut Replicated) {
+    let (budgets, (all, unfunded)) = (state.budgets(), state.used_state_bytes());
+    sheet.by(
+        "matrixai_state_used_bytes",
+        "Bytes of state that count against the budget of all accounts, and of the unfunded ones",
+        "accounts",
+        [("all", all as f64), ("unfunded", unfunded as f64)],
+    );
+    sheet.by(
+        "matrixai_state_budget_bytes",
+        "Bytes of state that all accounts, and the unfunded ones, may use; 0 means no limit",
+        "accounts",
+        [
+            ("all", budgets.total_state_bytes as f64),
+            ("unfunded", budgets.unfunded_state_bytes as f64),
+        ],
+    );
+    let help = "Number of sealed tiles of records, each of which has up to 256";
+    sheet.one("matrixai_record_tiles", help, state.sealed_tiles() as f64);
+}
+
+fn add_retired(counts: &mut BTreeMap<&'static str, f64>, retired: &BTreeMap<String, u64>) {
+    for (label, count) in counts {
+        *count += retired.get(*label).copied().unwrap_or(0) as f64;
+    }
 }
 
 /// Returns the number of an array job's tasks that still have to run.

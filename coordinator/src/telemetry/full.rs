@@ -26,7 +26,7 @@ impl FullDisks {
             "1 while writes to this directory are waiting for free disk space",
         );
         let gauge = IntGaugeVec::new(opts, &["folder"])?;
-        for dir in ["artifacts", "history", "segments", "snapshots"] {
+        for dir in ["artifacts", "history", "records", "segments", "snapshots"] {
             gauge.with_label_values(&[dir]).set(0);
         }
         Ok(Self { shortages: Arc::default(), gauge })

@@ -57,6 +57,13 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
         "Number of proofs that this coordinator holds of a member that signed two entries for one position",
         status.equivocations.len() as f64,
     );
+    if let (Ok(running), Ok(state)) = (shared.running(), shared.stale_view()) {
+        own.add(
+            "matrixai_record_tiles_missing",
+            "Number of tiles of records that this coordinator lacks or cannot read",
+            running.records.missing_tiles(&state) as f64,
+        );
+    }
     if let Some(tls) = shared.certificates() {
         let expiries = [("own", tls.own_expiry_s()), ("authority", tls.authority_expiry_s())];
         own.add_labelled(

@@ -60,7 +60,7 @@ pub(super) async fn status(shared: Data<Shared>) -> HttpResponse {
 /// offer.
 pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
     respond(&shared, |state| {
-        let offers = convert::offers(state, None, false);
+        let offers = convert::offers(state, None);
         let prices = views::prices(&offers);
         let machine =
             |row: &v1::Machine| views::machine(row, prices.get(row.id.as_slice()).copied());
@@ -77,7 +77,7 @@ pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> Htt
 pub(super) async fn offers(shared: Data<Shared>) -> HttpResponse {
     respond(&shared, |state| {
         Some(json!({
-            "offers": list(&convert::offers(state, None, false), views::offer),
+            "offers": list(&convert::offers(state, None), views::offer),
             "trades": list(&convert::trades(state, None, ROWS), views::trade),
         }))
     })
@@ -133,22 +133,34 @@ fn contribution_json(of: &v1::Contribution) -> Value {
 /// Serves `GET /api/jobs`: the 100 newest jobs, or those of `?page=N`.
 pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
     let skip = paging.page.unwrap_or(1).saturating_sub(1).saturating_mul(ROWS as u32);
-    respond(&shared, |state| {
-        let found = convert::job_list(
-            state,
-            shared.catalogue(),
-            &v1::ListJobsRequest { limit: ROWS as u32, skip, ..Default::default() },
-        )
-        .ok()?;
-        Some(json!({ "jobs": list(&found.jobs, views::job), "more": found.more }))
-    })
+    let request = v1::ListJobsRequest { limit: ROWS as u32, skip, ..Default::default() };
+    let found = async {
+        shared
+            .read_records(shared.stale_view()?, move |reader| convert::job_list(reader, &request))
+            .await
+    };
+    match found.await {
+        Ok(found) => respond(&shared, |_| {
+            Some(json!({ "jobs": list(&found.jobs, views::job), "more": found.more }))
+        }),
+        Err(status) => unavailable(&status),
+    }
+}
+
+/// Responds that this coordinator cannot tell the answer.
+fn unavailable(status: &tonic::Status) -> HttpResponse {
+    HttpResponse::ServiceUnavailable().json(json!({ "error": status.message() }))
 }
 
 /// Serves `GET /api/jobs/ID`: one job, with its live progress if it is step-synchronous.
 pub(super) async fn job(shared: Data<Shared>, site: Data<Site>, id: Path<String>) -> HttpResponse {
-    let job = shared.stale_view().ok().and_then(|state| {
-        Some(convert::AnyJob::by_id(&state, JobId(id_of(&id)?))?.to_wire(&state))
-    });
+    let job = match shared.stale_view().ok().zip(id_of(&id).map(JobId)) {
+        Some((view, id)) => match shared.with_job(view, id).await {
+            Ok(state) => convert::AnyJob::by_id(&state, id).map(|job| job.to_wire(&state)),
+            Err(status) => return unavailable(&status),
+        },
+        None => None,
+    };
     let live = match &job {
         Some(job) => site.training_progress(job, None).await,
         None => None,

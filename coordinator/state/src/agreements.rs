@@ -35,7 +35,7 @@ impl State {
         self.agreements.rows.get(&id)
     }
 
-    /// Returns all agreements in creation order, including closed ones.
+    /// Returns the agreements that have not retired, including closed ones, in an arbitrary order.
     pub fn agreements(&self) -> impl DoubleEndedIterator<Item = &AgreementRow> {
         self.agreements.rows.iter().map(|(_, row)| row)
     }

@@ -1,16 +1,17 @@
 //! [`State::apply`], the only way to change the state. It is a total function of the log.
 //!
 //! Applying an entry first advances the ledger time to the entry's timestamp (never backwards),
-//! then fires the timers that are due, and then applies the envelopes (`envelopes.rs`). Each
-//! command is checked separately, in this order: whether this kind of key may sign it, whether it
-//! is well formed, and its handler's own preconditions. A refused command changes nothing.
+//! then fires the timers that are due, retires what has ended (`records.rs`), and then applies the
+//! envelopes (`envelopes.rs`). Each command is checked separately, in this order: whether this kind
+//! of key may sign it, whether it is well formed, and its handler's own preconditions. A refused
+//! command changes nothing.
 
 use crate::command::encryption::KeyCommand;
 use crate::storage;
 use crate::{
     accounts,
     admin::{self, rights::Right},
-    agreements, arrays, beacon, blocks, catalog,
+    agreements, arrays, beacon, blocks, budgets, catalog,
     command::{
         Command, HoldFunds, PostHold, VoidHold, catalog::CatalogCommand, disputes::DisputeCommand,
         pools::PoolCommand,
@@ -27,10 +28,13 @@ use crate::{
     nodes::{self, tolerance::check_possession},
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
-    pools, roots,
+    pools,
+    records::{append, recall, retire},
+    roots,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
         admin::Policy,
+        budgets::Budgets,
         disputes::Player,
         nodes::NodeRow,
         time::Beacon,
@@ -54,6 +58,7 @@ impl State {
         state.head.switch_rules(rules::FIRST, 0);
         state.beats.set(Beacon::genesis(genesis.r0));
         state.administration.init_policy(Policy::genesis(&genesis));
+        state.budgets.set_limits(Budgets::of_new_network(genesis.test_network));
         blocks::policy::set(&mut state, genesis.economy.blocks);
         for (id, _) in AccountId::SYSTEM {
             state.accounts.open(AccountRow::new(id, None, AccountRole::System, genesis.created_ms));
@@ -74,6 +79,7 @@ impl State {
                 state.administration.appoint(id, role);
             }
         }
+        budgets::recount::adopt(&mut state);
         Ok(state)
     }
 
@@ -91,6 +97,7 @@ impl State {
             panic!("entry {index} cannot be applied: {reason}");
         }
         self.head.begin_entry(index);
+        let entry_bytes = entry.len();
         let read =
             if entry.is_empty() { None } else { decode::entry(entry, self.head.rules_version()) };
         let Some(entry) = read else {
@@ -102,19 +109,42 @@ impl State {
         expiry::run(self, &mut ctx, entry.envelopes.len());
         market::matching::try_match(self, &mut ctx);
         scheduling::run(self, &mut ctx);
+        retire::run(self, &mut ctx, entry_bytes);
+        budgets::review_unfunded(self);
         let results = envelopes::apply_all(self, &mut ctx, &entry.envelopes);
+        append::commit(self, ctx.now_ms);
         Applied {
             now_ms: ctx.now_ms,
             results,
             effects: ctx.effects.into_iter().collect(),
             events: ctx.events,
             movements: ctx.movements,
+            tiles: ctx.tiles,
         }
     }
 
-    /// Dispatches a command to its handler after checking that this kind of key may sign it.
-    /// `owner` is the owner of the signing key.
+    /// Applies a command within the budgets. `owner` is the owner of the signing key.
     pub(crate) fn apply_command(
+        &mut self,
+        ctx: &mut Context,
+        owner: Option<KeyOwner>,
+        command: Command,
+    ) -> Result<Outcome, Refusal> {
+        let cost = budgets::lasting_cost(self, (owner, &ctx.key), &command);
+        if let Some((account, bytes)) = cost {
+            budgets::check(self, ctx.now_ms, account, bytes)?;
+        }
+        let amended = recall::amended_job(self, &command);
+        let outcome = self.dispatch(ctx, owner, command)?;
+        if matches!(outcome, Outcome::Done { .. }) {
+            cost.into_iter().for_each(|(of, bytes)| budgets::charge(self, ctx.now_ms, of, bytes));
+            amended.into_iter().for_each(|job| recall::amend(self, ctx, job));
+        }
+        Ok(outcome)
+    }
+
+    /// Dispatches a command to its handler after checking that this kind of key may sign it.
+    fn dispatch(
         &mut self,
         ctx: &mut Context,
         owner: Option<KeyOwner>,
@@ -299,6 +329,7 @@ impl State {
                 arrays::capacity::confirm_machine(self, ctx, account()?, id)?;
                 Outcome::DONE
             }
+            Command::Recall(c) => node().and_then(|_| recall::recall(self, ctx, &c))?,
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),
             Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),

@@ -46,6 +46,7 @@ pub(crate) mod capacity;
 pub(crate) mod checkpoints;
 mod choice;
 pub(crate) mod close;
+mod copies;
 pub(crate) mod due;
 mod explain;
 mod failed_starts;

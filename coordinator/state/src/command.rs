@@ -13,6 +13,7 @@ pub(crate) mod encryption;
 pub(crate) mod keys;
 pub(crate) mod market;
 pub(crate) mod pools;
+pub(crate) mod records;
 pub(crate) mod rounds;
 pub(crate) mod steps;
 pub(crate) mod storage;
@@ -34,6 +35,7 @@ pub use market::{
     RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
 pub use pools::{CreatePool, JoinPool, PoolCommand, UpdatePool};
+pub use records::{ProvenRecord, Recall};
 pub use rounds::{RoundReduced, SegmentReplayed, TaskDone, TraceOpened};
 pub use steps::{MemberReport, StepCommand};
 pub use storage::{CommitVolume, StorageCommand};
@@ -192,6 +194,8 @@ pub enum Command {
     Storage(StorageCommand),
     /// Commands 190 and 191 concern the keys of encrypted jobs.
     Key(KeyCommand),
+    /// Command 200 brings a retired job back into the state.
+    Recall(Box<Recall>),
 }
 
 impl Command {
@@ -260,6 +264,7 @@ impl Command {
             Command::Catalog(command) => command.number(),
             Command::Storage(command) => command.number(),
             Command::Key(command) => command.number(),
+            Command::Recall(_) => 200,
             Command::Pool(command) => command.number(),
             Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,

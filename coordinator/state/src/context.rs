@@ -3,7 +3,8 @@
 
 use crate::{
     effect::{Cause, Effect, Event, Memo, Movement, Reference},
-    ids::{AccountId, CommandId, JobId, Key, MachineId, derive_object_id},
+    ids::{AccountId, CommandId, JobId, Key, MachineId, derive_object_id, with_expiry},
+    records::tree::Tile,
     rows::market::Fresh,
 };
 use std::collections::{BTreeSet, VecDeque};
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) key: Key,
     /// The envelope's id.
     pub(crate) command_id: CommandId,
+    /// The envelope's expiry in ms, once it is a part of new ids (see [`Context::id_at`]).
+    pub(crate) expires_ms: Option<u64>,
     /// The position of the command in its envelope.
     pub(crate) position: u32,
     /// The new or changed offers and orders that matching must examine after this command.
@@ -58,6 +61,7 @@ pub(crate) struct Context {
     pub(crate) effects: BTreeSet<Effect>,
     pub(crate) events: Vec<Event>,
     pub(crate) movements: Vec<Movement>,
+    pub(crate) tiles: Vec<Tile>,
 }
 
 impl Context {
@@ -68,6 +72,7 @@ impl Context {
             index,
             key: [0; 32],
             command_id: [0; 16],
+            expires_ms: None,
             position: 0,
             fresh: Fresh::default(),
             match_budget: MATCH_STEPS_PER_ENTRY_MAX,
@@ -78,18 +83,25 @@ impl Context {
             effects: BTreeSet::new(),
             events: Vec::new(),
             movements: Vec::new(),
+            tiles: Vec::new(),
         }
     }
 
     /// Returns the id of the object that this command creates. `kind` is "offer", "job",
     /// "campaign", "proposal" or "hold".
     pub(crate) fn new_id(&self, kind: &str) -> [u8; 20] {
-        derive_object_id(kind, &self.key, &self.command_id, self.position)
+        self.id_at(kind, self.position)
     }
 
     /// Returns the id of the object that another command of the same envelope creates.
+    ///
+    /// A signer may use a command id again after its envelope has expired. Until the first retirement,
+    /// the earlier object is still there and the command is refused. From then on, the expiry makes the
+    /// id of anything that can retire differ from all earlier ones.
     pub(crate) fn id_at(&self, kind: &str, position: u32) -> [u8; 20] {
-        derive_object_id(kind, &self.key, &self.command_id, position)
+        let id = derive_object_id(kind, &self.key, &self.command_id, position);
+        let expires_ms = self.expires_ms.filter(|_| matches!(kind, "job" | "offer" | "volume"));
+        expires_ms.map_or(id, |expires_ms| with_expiry(id, expires_ms))
     }
 
     /// Records that a machine's assignments may have changed.

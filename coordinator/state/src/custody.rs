@@ -25,7 +25,8 @@ pub(crate) mod tables;
 pub use crate::rows::encryption::KeyGrant;
 
 use crate::{
-    arrays::{parallel_leases, reruns, verification},
+    arrays::{parallel_leases, reruns, tables::withheld_vault, verification},
+    budgets,
     command::arrays::ShareJob,
     disputes,
     ids::{AccountId, JobId, ListingId, MachineId},
@@ -106,7 +107,7 @@ impl State {
     pub fn upload_scope(&self, job: JobId, machine: MachineId) -> Option<AccessScope> {
         let made = self.output_scope(job)?;
         Some(self.reruns(job).map_or(made, |_| AccessScope {
-            vault: reruns::vault(job, machine),
+            vault: withheld_vault(job, machine),
             contents: Contents::Withheld,
             ..made
         }))
@@ -237,7 +238,7 @@ impl State {
 
 /// Shares a private job with an account, or revokes its access. The refusals are, in order: the job
 /// is unknown, belongs to another account or is public; the account is unknown; the job has too
-/// many readers.
+/// many readers; a budget is used up.
 pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outcome {
     let Some(owner) = state.owner_of(cmd.job) else { return Refusal::UnknownJob.into() };
     if owner != signer {
@@ -251,7 +252,9 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
     };
     let key = (owner, scope.vault, cmd.account);
     if cmd.ends {
-        state.custodies.readers.remove(&key);
+        if state.custodies.readers.remove(&key).is_some() {
+            budgets::release(state, owner, budgets::SHARE_BYTES);
+        }
         if cmd.account != owner {
             state.custodies.account_keys.remove(&key);
         }
@@ -266,6 +269,12 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
         )))
         .into();
     }
-    state.custodies.readers.insert(key, ());
+    if !state.custodies.readers.contains(&key) {
+        if let Err(refusal) = budgets::check(state, state.now_ms(), owner, budgets::SHARE_BYTES) {
+            return refusal.into();
+        }
+        budgets::charge(state, state.now_ms(), owner, budgets::SHARE_BYTES);
+        state.custodies.readers.insert(key, ());
+    }
     Outcome::DONE
 }

@@ -11,6 +11,7 @@ mod disputes;
 mod encryption;
 mod orders;
 mod pools;
+mod records;
 mod steps;
 mod storage;
 pub(crate) mod typed;
@@ -266,7 +267,11 @@ fn batch<'a>(
 /// fields refuse only this command.
 fn read(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
     let read = read_any(bytes)?;
-    Ok(if bytes.len() > COMMAND_BYTES_MAX { DecodedCommand::Refused(too_long()) } else { read })
+    // A record can be larger than the command that created its job.
+    let is_recall =
+        || matches!(&read, DecodedCommand::Other(of) if matches!(**of, Command::Recall(_)));
+    let is_too_long = bytes.len() > COMMAND_BYTES_MAX && !is_recall();
+    Ok(if is_too_long { DecodedCommand::Refused(too_long()) } else { read })
 }
 
 fn read_any(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {

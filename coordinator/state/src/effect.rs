@@ -8,6 +8,7 @@ use crate::{
     },
     money::Money,
     outcome::Outcome,
+    records::tree::Tile,
 };
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Deref, sync::Arc};
@@ -363,4 +364,6 @@ pub struct Applied {
     pub events: Vec<Event>,
     /// The movements of money, in order of sequence number.
     pub movements: Vec<Movement>,
+    /// The tiles of records that the entry has sealed, in order. The state keeps only their hashes.
+    pub tiles: Vec<Tile>,
 }

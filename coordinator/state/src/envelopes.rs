@@ -241,6 +241,7 @@ fn apply_one(
         return result(ctx.index, all.collect());
     }
     (ctx.key, ctx.command_id) = (key, command_id);
+    ctx.expires_ms = state.records.has_any().then_some(expires_ms);
     outcomes.clear();
     if prepared.opened.linked {
         linked::apply(state, ctx, prepared, commands, memos, outcomes);

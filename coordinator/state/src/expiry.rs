@@ -6,8 +6,8 @@
 
 use crate::{
     admin, agreements, arrays, blocks, context::Context, disputes, drilling, jobs,
-    ledger::two_phase, limits, market, nodes, pools, power, rewards, rows::time::Timer, stakes,
-    state::State, steps, verdicts,
+    ledger::two_phase, limits, market, nodes, pools, power, records::retire, rewards,
+    rows::time::Timer, stakes, state::State, steps, verdicts,
 };
 
 /// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone
@@ -59,6 +59,10 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Pool(operator) => pools::commands::refresh_offers(state, ctx, operator),
             Timer::Affiliation(owner) => pools::departure::on_affiliation_due(state, owner),
             Timer::Loan(user) => arrays::lending::wake_machines(state, user),
+            Timer::Retire(retiree, ended_ms) => {
+                let rows = retire::examine(state, ctx, retiree, ended_ms);
+                left = left.saturating_sub(u32::try_from(rows).unwrap_or(u32::MAX));
+            }
             Timer::Machine(machine) => {
                 arrays::grace::check_rental_end(state, ctx, machine);
                 ctx.schedule_machine(machine);

@@ -206,6 +206,11 @@ pub fn derive_object_id(kind: &str, key: &Key, command_id: &CommandId, position:
     derive(&[b"MatrixAI/id/v1", kind.as_bytes(), key, command_id, &position.to_le_bytes()])
 }
 
+/// Combines an id from [`derive_object_id`] with the expiry of its envelope, in ms.
+pub(crate) fn with_expiry(id: [u8; 20], expires_ms: u64) -> [u8; 20] {
+    derive(&[b"MatrixAI/id/v2", &id, &expires_ms.to_le_bytes()])
+}
+
 /// Returns the id of an agreement, given its order and the trade's sequence number.
 pub(crate) fn agreement_id(order: OrderId, trade: u64) -> AgreementId {
     AgreementId(derive(&[b"MatrixAI/agreement/v1", &order.0, &trade.to_le_bytes()]))

@@ -4,7 +4,7 @@
 use crate::{
     ids::Hash,
     index::{HashKey, Index},
-    part::{BadPage, Cursor, Part},
+    part::{self, BadPage, Cursor, Part},
     registry::RowPosition,
     slots::Slots,
 };
@@ -85,6 +85,11 @@ impl<R: Identified> Keyed<R> {
         place
     }
 
+    /// Removes and returns the row with this id.
+    pub(crate) fn remove(&mut self, id: &R::Id) -> Option<R> {
+        self.remove_at(self.find(id)?)
+    }
+
     /// Removes and returns the row at a position.
     pub(crate) fn remove_at(&mut self, place: RowPosition) -> Option<R> {
         let row = self.rows.remove(place)?;
@@ -129,6 +134,15 @@ impl<R: Identified> Part for Keyed<R> {
                 return Err(BadPage::new("a row is duplicated"));
             }
             self.index.insert(self.hash(row.id()), place);
+        }
+        Ok(())
+    }
+
+    fn restore_rows(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
+        for row in part::decode::<Vec<R>>(bytes)? {
+            if !self.contains(row.id()) {
+                self.insert(row);
+            }
         }
         Ok(())
     }

@@ -24,6 +24,7 @@
 //!   membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
 //! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
 //!   machine's assignment from the state.
+//! - `records/` moves what has ended out of the state, and `budgets.rs` limits what enters it.
 //! - `expiry.rs` handles timers, and `invariants.rs` checks the state's invariants.
 //!
 //! # Imports
@@ -50,6 +51,7 @@ pub mod arrays;
 pub mod assignments;
 pub mod beacon;
 pub mod blocks;
+pub mod budgets;
 mod canonical;
 pub mod catalog;
 pub mod closing;
@@ -70,6 +72,8 @@ mod idle;
 pub mod ids;
 mod index;
 mod invariants;
+mod job_keys;
+mod job_rows;
 pub mod jobs;
 mod keyed;
 mod leases;
@@ -86,6 +90,7 @@ mod part;
 pub mod plants;
 pub mod pools;
 pub mod power;
+pub mod records;
 mod registry;
 pub mod reliability;
 pub mod rewards;

@@ -440,6 +440,17 @@ refusals! {
     VolumeChanged = 324, "volume_changed", "the volume has changed meanwhile; try again";
     JobOpen = 325, "job_open", "the job has not ended; stop it first";
     JobDeleted = 326, "job_deleted", "the job's owner has deleted its data";
+    // Refusals 330–339 concern records and budgets.
+    BadProof = 330, "bad_proof", "a record does not belong to this job or to a recent root";
+    StateFull = 331, "state_full", "the cluster has reached its limit on open work and accepts no \
+        new work; try again later, or ask an administrator to raise it with `admin budgets`";
+    StateBudget = 332, "state_budget", "the account has used up its budget for jobs, offers, \
+        machines and volumes; cancel open jobs and try again later, or ask an administrator to raise \
+        it with `admin budgets`";
+    LogBudget = 333, "log_budget", "this key has sent more bytes than its daily budget allows; try \
+        again later, or ask an administrator to raise it with `admin budgets`";
+    UnfundedBudget = 334, "unfunded_budget", "the accounts without money have used up their common \
+        budget; pay money into the account, or try again later";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

@@ -52,6 +52,13 @@ pub(crate) trait Part {
     /// # Errors
     /// Fails if this part could not have written the page.
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage>;
+    /// Adds the rows of a record, except those whose keys are present.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not rows of this part, or if its rows never retire.
+    fn restore_rows(&mut self, _: &[u8]) -> Result<(), BadPage> {
+        Err(BadPage::new("the rows of this part never retire"))
+    }
 }
 
 /// A single value that is not a table. It is stored as one page and hashed as a whole.
@@ -110,10 +117,11 @@ impl<T: Serialize> Singleton<T> {
 
 /// Defines a subsystem: a struct of parts, each with the name under which it is stored. A subsystem
 /// is declared in its own file beside the code that changes it. Its fields are visible only to that
-/// module, and other code calls its methods. `state.rs` lists the subsystems and the order of all
-/// parts.
+/// module, and other code calls its methods. A table that is marked `=> by_job` has keys that begin
+/// with a job's id, and its rows retire with that job. `state.rs` lists the subsystems and the
+/// order of all parts.
 macro_rules! subsystem {
-    ($(#[$doc:meta])* $subsystem:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal,)* }) => {
+    ($(#[$doc:meta])* $subsystem:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal $(=> $by_job:ident)?,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone)]
         pub(crate) struct $subsystem {
@@ -141,6 +149,15 @@ macro_rules! subsystem {
             pub(crate) fn part_mut(&mut self, number: usize) -> Option<&mut dyn $crate::part::Part> {
                 let parts: [&mut dyn $crate::part::Part; Self::PARTS.len()] = [$(&mut self.$field,)*];
                 parts.into_iter().nth(number)
+            }
+
+            /// Visits the tables whose rows belong to jobs, with their names.
+            #[allow(unused_variables, reason = "some subsystems have no such table")]
+            pub(crate) fn visit_job_tables(
+                &mut self,
+                visit: &mut dyn FnMut(&'static str, &mut dyn $crate::job_rows::JobRows),
+            ) {
+                $($(let $by_job = &mut self.$field; visit($part, $by_job);)?)*
             }
         }
     };

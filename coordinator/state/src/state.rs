@@ -13,6 +13,7 @@ use crate::{
     arrays::tables::Arrays,
     beacon::tables::Beats,
     blocks::tables::BlockTables,
+    budgets::tables::BudgetTables,
     catalog::tables::Catalog,
     custody::tables::Custodies,
     disputes::tables::Disputes,
@@ -21,6 +22,7 @@ use crate::{
     genesis::Genesis,
     ids::{AccountId, Hash, MachineId, NodeId, cluster_id},
     index::HashKey,
+    job_rows::JobRows,
     jobs::tables::Jobs,
     leases::tables::Queues,
     ledger::tables::Ledger,
@@ -31,6 +33,7 @@ use crate::{
     part::{Part, Singleton},
     pools::tables::Pools,
     power::tables::Power,
+    records::tables::Records,
     reliability::tables::Conducts,
     rewards::tables::RewardBooks,
     roots::tables::Epochs,
@@ -58,7 +61,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 181] = [
+const ORDER: [&str; 199] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -92,6 +95,10 @@ const ORDER: [&str; 181] = [
     "dirty_volumes", "trust_terms", "next_storage_price",
     "job_cuts", "dispute_escrows", "full_evidence_stores", "dispute_stalls", "node_replacements",
     "suspect_segments", "job_rollbacks", "full_checkpoint_stores", "array_throttles",
+    "open_jobs", "retirement_policy", "resident_jobs", "job_rentals", "pins", "retirement_queue",
+    "retirement_queue_bytes", "record_tree", "open_tile", "record_roots", "retired_totals",
+    "budgets", "state_usage", "unfunded_accounts", "budget_totals",
+    "array_dependencies", "pool_hires", "retired_pay",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -175,6 +182,14 @@ macro_rules! state {
                     genesis: Arc::new(genesis),
                 }
             }
+
+            /// Visits the tables whose rows belong to jobs, with their names.
+            pub(crate) fn visit_job_tables(
+                &mut self,
+                visit: &mut dyn FnMut(&'static str, &mut dyn JobRows),
+            ) {
+                $(self.$subsystem.visit_job_tables(visit);)*
+            }
         }
     };
 }
@@ -209,6 +224,8 @@ state! {
         catalog: Catalog,
         storage: Storage,
         timers: Timers,
+        records: Records,
+        budgets: BudgetTables,
     }
     parts {
         /// The log index, the ledger time and the global counters.

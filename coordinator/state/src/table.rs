@@ -435,6 +435,15 @@ where
         self.insert_page(at, rows);
         Ok(())
     }
+
+    fn restore_rows(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
+        for (key, row) in part::decode::<Vec<(K, V)>>(bytes)? {
+            if !self.contains(&key) {
+                self.insert(key, row);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl<K: Ord, V> Page<K, V> {

@@ -29,6 +29,10 @@ impl Timers {
         self.by_time.first().map(|(key, ())| *key)
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = Timer> {
+        self.by_time.iter().map(|((_, timer), ())| *timer)
+    }
+
     /// Returns whether a timer is set for any time. This scans all timers.
     pub(crate) fn has(&self, timer: Timer) -> bool {
         self.by_time.iter().any(|((_, set), ())| *set == timer)

@@ -123,7 +123,7 @@ impl State {
         self.market.offers().get(&id)
     }
 
-    /// Returns all offers, including closed ones, in the order in which they were made.
+    /// Returns the offers that have not retired, including closed ones, in an arbitrary order.
     pub fn offers(&self) -> impl DoubleEndedIterator<Item = &OfferRow> {
         self.market.offers().iter().map(|(_, row)| row)
     }

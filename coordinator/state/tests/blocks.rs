@@ -13,7 +13,7 @@ use matrixai_state::{
 };
 use prost::Message as _;
 
-const SETUP: &str = "
+pub(crate) const SETUP: &str = "
     alice: create_account ; enrol machine=rig1 => done ; done
     carol: create_account ; faucet amount=100MAI => done ; done
     n1: online machine=rig1 => done
@@ -33,7 +33,7 @@ fn submit_from_nodes(world: &mut World, nodes: &[u64], command: &str) {
 }
 
 /// Advances the beacon until a block accepts tickets, and then has that block written and attested.
-fn write_block(world: &mut World) {
+pub(crate) fn write_block(world: &mut World) {
     while world.state.open_block().is_none_or(|row| row.stage != BlockStage::Tickets) {
         world.beat();
     }

@@ -34,9 +34,13 @@ fn random_behaviour(draw: &mut Draw) -> (Behaviour, bool) {
     (faults, honest)
 }
 
-fn run(seed: u64) -> JobState {
+/// Runs one job. With `retires`, it retires at once and is checked in its records.
+fn run(seed: u64, retires: bool) -> JobState {
     let mut draw = Draw::new(&sha256(&[b"chaos", &seed.to_le_bytes()]), 0);
     let mut sim = market(&[256_000_000, 128_000_000, 64_000_000, 64_000_000, 32_000_000], 5);
+    if retires {
+        sim.world.retire_at_once();
+    }
     let mut honest = BTreeSet::new();
     for worker in &mut sim.workers {
         let (random_behaviour, is_honest) = random_behaviour(&mut draw);
@@ -50,7 +54,7 @@ fn run(seed: u64) -> JobState {
     // majority.
     sim.campaign(1_000, 3, 3_000);
     let job = sim.submit(3 + draw.below(3) as u32, spec(12, 3, 4), 200);
-    while !sim.job(job).state.closed() {
+    while sim.world.state.job(job).is_some_and(|row| !row.state.closed()) {
         sim.run_for(1_000);
         let name = format!("m{}", 1 + draw.below(5));
         let up = sim.worker(&name).up;
@@ -59,6 +63,11 @@ fn run(seed: u64) -> JobState {
             1..=3 if !up => sim.revive(&name),
             _ => {}
         }
+    }
+    if retires {
+        sim.until("the job has retired", |sim| !sim.world.state.is_resident(job));
+        sim.world.finish();
+        sim.world.state = sim.world.view();
     }
     let row = sim.job(job).clone();
     let outvoted =
@@ -88,12 +97,18 @@ fn run(seed: u64) -> JobState {
 
 #[test]
 fn money_balances_under_chaos_with_a_settled_job() {
-    let ends: Vec<JobState> = (0..8).map(run).collect();
+    let ends: Vec<JobState> = (0..8).map(|seed| run(seed, false)).collect();
     assert!(ends.contains(&JobState::Settled), "{ends:?}");
 }
 
 #[test]
 fn money_balances_under_chaos_with_a_rejected_job() {
-    let ends: Vec<JobState> = (8..14).map(run).collect();
+    let ends: Vec<JobState> = (8..14).map(|seed| run(seed, false)).collect();
     assert!(ends.contains(&JobState::Rejected), "{ends:?}");
+}
+
+#[test]
+fn money_balances_under_chaos_with_immediate_retirement() {
+    let ends: Vec<JobState> = (0..5).map(|seed| run(seed, true)).collect();
+    assert!(ends.contains(&JobState::Settled), "{ends:?}");
 }

@@ -11,7 +11,7 @@ use matrixai_state::{Refusal, State, decode, ids, outcome::Outcome};
 use prost::Message;
 use std::fmt::Write;
 
-fn check(name: &str, golden: &str, now: &str) {
+pub(crate) fn check(name: &str, golden: &str, now: &str) {
     assert!(golden == now, "tests/golden/{name}.txt differs; it is now:\n{now}");
 }
 
@@ -116,6 +116,7 @@ const COMMANDS: &[&str] = &[
     "report_storage of=alice mib=5",
     "grant_keys job=j keys=m1",
     "confirm_machine machine=m1",
+    "recall job=j proof=example",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -142,6 +143,8 @@ const ACTIONS: &[&str] = &[
     "outage seconds=7200",
     "pardon machine=m1",
     "storage_price amount=5MAI",
+    "retirement after=60 count=2 bytes=4096",
+    "budgets total=65536 account=1 log=2 unfunded=3 unfunded_log=4 funded=5MAI",
 ];
 
 #[test]
@@ -171,7 +174,16 @@ fn actions_keep_their_bytes() {
 
 #[test]
 fn commands_keep_their_bytes_and_numbers() {
-    let world = World::new(&crate::common::TestGenesis::default());
+    let mut world = World::new(&crate::common::TestGenesis::default());
+    let proven = v1::ProvenRecord {
+        record: b"record".into(),
+        position: 257,
+        tile_records: 2,
+        record_path: vec![vec![1; 32]],
+        tile_path: vec![vec![2; 32]],
+    };
+    let recall = v1::Recall { job: world.named("j").into(), end: 258, records: vec![proven] };
+    world.proofs.insert("example".into(), recall);
     let mut now = String::new();
     for text in COMMANDS {
         let kind = language::command_of(&world, "m1", text, "format");

@@ -1,6 +1,7 @@
 //! Property tests on random command sequences: money is conserved, replicas stay equal, a refusal
 //! changes nothing, and a snapshot and a replay end in the same state. `World::apply` checks the
-//! first two after every entry.
+//! first two after every entry. In half of the cases everything retires at once, and
+//! `common/records.rs` checks that the records restore it and that the state forgets it.
 //!
 //! To run a million commands instead of a few thousand, use `MATRIXAI_COMMANDS=1000000 cargo test
 //! --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
@@ -154,15 +155,20 @@ fn durable_hashes(world: &World) -> Vec<(&'static str, Hash)> {
 fn apply_step(world: &mut World, step: &Step) {
     world.now_ms += step.wait_ms;
     world.tick();
+    let kinds: Vec<Kind> = world.with_records(|world| {
+        let command = |(template, seed): &(&str, u64)| {
+            command_of(world, step.signer, &fill(world, template, *seed), "property")
+        };
+        step.commands.iter().map(command).collect()
+    });
+    // Half of the commands that name a retired job find it absent.
+    if step.commands[0].1 % 2 == 0
+        && let Some(recalls) = world.recalls_for(&kinds)
+    {
+        world.apply(vec![recalls]);
+    }
     let before = durable_hashes(world);
     let movements = world.state.minted();
-    let kinds: Vec<Kind> = step
-        .commands
-        .iter()
-        .map(|(template, seed)| {
-            command_of(world, step.signer, &fill(world, template, *seed), "property")
-        })
-        .collect();
     let envelope = world.envelope(
         step.signer,
         kinds,
@@ -268,6 +274,14 @@ fn populated_world() -> World {
     world
 }
 
+/// Returns the world, in which everything retires at once if `retires` is set.
+fn retiring_if(retires: bool, mut world: World) -> World {
+    if retires {
+        world.retire_at_once();
+    }
+    world
+}
+
 /// Sends a majority's finding for every open hearing, and returns the number of commands submitted.
 fn judge(world: &mut World, finding: &str) -> usize {
     let hearings: Vec<_> = world.state.hearings().map(|row| row.id.0).collect();
@@ -337,8 +351,9 @@ fn nothing_that_is_asked_for_breaks_the_state() {
         // one.
         let config =
             ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
-        let played = TestRunner::new(config).run(&vec(event(), 1..longest), |events| {
-            said.set(said.get() + play(&mut populated_world(), &events));
+        let cases = (vec(event(), 1..longest), any::<bool>());
+        let played = TestRunner::new(config).run(&cases, |(events, retires)| {
+            said.set(said.get() + play(&mut retiring_if(retires, populated_world()), &events));
             Ok(())
         });
         played.unwrap_or_else(|broken| panic!("{broken}"));

@@ -16,6 +16,7 @@ mod measuring;
 mod outages;
 mod pools;
 mod properties;
+mod records;
 mod reruns;
 mod sellers;
 mod sim;

@@ -12,7 +12,7 @@ macro_rules! scenarios {
             language::run(stringify!($name), include_str!(concat!("scenarios/", stringify!($name), ".txt")));
         })*
 
-        const ALL: &[(&str, &str)] =
+        pub(crate) const ALL: &[(&str, &str)] =
             &[$((stringify!($name), include_str!(concat!("scenarios/", stringify!($name), ".txt")))),*];
     };
 }
@@ -25,6 +25,7 @@ scenarios![
     beacon,
     beside,
     blocks,
+    budgets,
     campaigns,
     containers,
     cut,
@@ -44,6 +45,7 @@ scenarios![
     finished,
     gpu_machines,
     gpus,
+    outage_copies,
     outages,
     failed_rentals,
     failed_starts,
@@ -98,6 +100,11 @@ scenarios![
     private,
     private_training,
     qualities,
+    recall,
+    recall_commands,
+    retirement,
+    retirement_market,
+    retirement_pools,
     rejected,
     reliability,
     rented,
@@ -141,6 +148,8 @@ const SHOWN_ELSEWHERE: &[&str] = &[
     "too_many_nodes",
     // The test `the_size_of_a_pool_is_limited` in `pools.rs` covers this refusal.
     "pool_full",
+    // The coordinators refuse such an envelope before it enters the log.
+    "log_budget",
     // Only rules version 2 produced this refusal.
     "not_ready",
 ];

@@ -16,6 +16,7 @@ mod common;
 mod disputes;
 mod inference;
 mod job;
+mod job_filter;
 mod machine;
 mod market;
 mod objective;
@@ -37,6 +38,7 @@ pub use job::{
     accuracy, array, diverged_at_step, early_end_text, fraction, job, loss, rollback_text, round,
     rounds_wanted, seconds, undisclosed_disputes_text, unsaved_volumes_text,
 };
+pub use job_filter::matches_filters;
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
 pub use objective::{ObjectiveFigures, ObjectiveKind, ObjectiveProgress, sample_line};

@@ -39,6 +39,8 @@ const GENERATIONS_MAX: u32 = 8;
 /// Transient refusals, which concern the envelope and not the report. A new envelope sent a little
 /// later may succeed.
 const TRANSIENT_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_full", "id_reused"];
+/// Refusals by a limit that is refilled over time, so that the same report succeeds later.
+const RATE_REFUSALS: [&str; 3] = ["rate_limited", "log_budget", "unfunded_budget"];
 
 /// A report to the ledger: an encoded batch of commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -251,7 +253,8 @@ impl Outbox {
             let transient =
                 refused.is_some_and(|verdict| TRANSIENT_REFUSALS.contains(&verdict.name.as_str()));
             // An array lease may have no deadline, so dropping its report would stall the job.
-            let is_rate_limited = refused.is_some_and(|verdict| verdict.name == "rate_limited")
+            let is_rate_limited = refused
+                .is_some_and(|verdict| RATE_REFUSALS.contains(&verdict.name.as_str()))
                 && !is_batchable(&report.key);
             if is_rate_limited || transient && batch.generation < GENERATIONS_MAX {
                 // Use a new command ID, because the ledger would only repeat the refusal for the
@@ -487,6 +490,25 @@ mod tests {
             again.iter().any(|(other, report)| *other != id && report.key == "drill/2/1"),
             "{again:?}"
         );
+    }
+
+    #[test]
+    fn reports_outlast_a_budget_that_refuses_their_whole_envelope() {
+        for refusal in ["log_budget", "unfunded_budget"] {
+            let (mut outbox, mut settled) = (Outbox::new([0; 32]), Vec::new());
+            for (key, part) in [("array/a/1", 0), ("array/a/1", 1), ("train/a/1", 0)] {
+                outbox.add(Report { key: key.to_owned(), part, payload: vec![1] }, 0);
+            }
+            for round in 0..30 {
+                let (now, is_limited) = (round * RETRY_MS_MIN, round < 20);
+                let name = if is_limited { refusal } else { "done" }.to_owned();
+                let verdicts = [Verdict { code: is_limited.into(), name, detail: String::new() }];
+                for (id, _) in outbox.due(now, false) {
+                    settled.extend(outbox.acked(&id, &verdicts, now).into_iter().map(|of| of.1));
+                }
+            }
+            assert_eq!(settled, [None, None, None], "{refusal}");
+        }
     }
 
     #[test]

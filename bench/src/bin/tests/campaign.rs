@@ -9,6 +9,10 @@ fn a_seed_has_one_trace_and_no_violation() {
     assert_eq!((first.trace, first.commands), (second.trace, second.commands));
     assert!(first.commands >= 200 * 25, "{} commands are too few", first.commands);
     assert!(first.faults >= 10 && first.acknowledged * 2 > first.commands);
+    let unreached = first.coverage.unreached();
+    for case in [Case::TileSealed, Case::JobRecalled, Case::JobAmended] {
+        assert!(!unreached.contains(&case), "the simulation never reached {case:?}");
+    }
     assert_eq!(first.undecided, 0, "the linearizability search gave up on an account's history");
 }
 

@@ -1,5 +1,6 @@
-//! Checks that replicas are deterministic. Applying the same entry must have the same effects on
-//! every replica, and their state roots must be equal at every epoch close and at the end.
+//! Checks that replicas are deterministic. Applying the same entry must have the same effects and
+//! seal the same tiles on every replica, and their state roots must be equal at every epoch close and at
+//! the end.
 
 use super::{AppliedEntry, CheckResult, ensure};
 use matrixai_state::{
@@ -48,7 +49,8 @@ impl RootChecker {
         ensure(NAME, known == seen.applied, || {
             let differs = first_difference(&known.results, &seen.applied.results)
                 .or_else(|| first_difference(&known.movements, &seen.applied.movements))
-                .or_else(|| first_difference(&known.events, &seen.applied.events));
+                .or_else(|| first_difference(&known.events, &seen.applied.events))
+                .or_else(|| first_difference(&known.tiles, &seen.applied.tiles));
             format!(
                 "entry {} had other effects on node {}: {differs:?}",
                 seen.entry.index, seen.node

@@ -6,7 +6,10 @@ mod job;
 mod payments;
 mod results;
 
-use super::{CheckResult, FirstApplication, ensure, lease::just_before, pools::PoolChecker};
+use super::{
+    CheckResult, FirstApplication, ensure, lease::just_before, pools::PoolChecker,
+    records::RecordChecker,
+};
 use crate::sim::{
     coverage::Coverage,
     entries::LoggedCommand,
@@ -72,7 +75,7 @@ impl VerifiedJobChecker {
         &mut self,
         first: FirstApplication<'_>,
         accepted: &[&LoggedCommand],
-        pools: &PoolChecker,
+        (pools, records): (&PoolChecker, &RecordChecker),
         coverage: &mut Coverage,
     ) -> CheckResult {
         for command in accepted {
@@ -92,7 +95,8 @@ impl VerifiedJobChecker {
             payments.applied(job, first, accepted)?;
             if unsettled(first.after, job, payments).is_none() {
                 results.check_final(job, first.after, coverage)?;
-                payments.check_rent(job, first.after, coverage)?;
+                // A job that has retired may have forfeited the pay of one of these rentals.
+                payments.check_rent(job, &records.restored(first.after), coverage)?;
                 payments.check_royalties(job, first.after, coverage)?;
                 settled.push(job.id);
             }

@@ -144,7 +144,7 @@ impl SimulatedUsers {
             self.account(&bootstrap::key("buyer", buyer)),
             self.account(&bootstrap::key("owner", owner)),
         );
-        match self.rng.below(17) {
+        match self.rng.below(19) {
             0 => Action::SetFee(v1::SetFee {
                 fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]),
             }),
@@ -215,6 +215,7 @@ impl SimulatedUsers {
             16 => Action::SetDisputeOutage(v1::SetDisputeOutage {
                 outage_s: *self.rng.pick(&[0, 0, 10, 3_600, 700_000]),
             }),
+            17 | 18 => self.capacity_action(),
             11 if self.rng.one_in(3) => {
                 Action::SetStoragePrice(v1::SetStoragePrice { amount: MAI.to_string() })
             }

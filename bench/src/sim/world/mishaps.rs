@@ -51,7 +51,9 @@ impl World {
             }
         }
         self.mishaps.paused.retain(|worker| !self.workers[*worker].up);
-        self.mishaps.doomed.retain(|job| state.deletion(job.0).is_none());
+        self.mishaps
+            .doomed
+            .retain(|job| state.is_resident(*job) && state.deletion(job.0).is_none());
         let Some(leader) = self.leader() else { return };
         for worker in self.mishaps.paused.clone() {
             self.poll_while_paused(&state, leader, worker);

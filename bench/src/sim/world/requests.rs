@@ -20,6 +20,10 @@ const REQUEST_TIMEOUT_US: Micros = 3_000_000;
 const RETRY_PAUSE_US: (u64, u64) = (30_000, 300_000);
 /// One client message in this many is lost, in each direction.
 const LOST_ONE_IN: u64 = 200;
+/// One burst in this many also has requests around retired jobs.
+const RECALL_ONE_IN: u64 = 16;
+/// The time by which a recall precedes the command that needs it.
+const RECALL_LEAD_US: Micros = 50_000;
 
 impl World {
     /// Creates a request and schedules it to be sent after a delay.
@@ -37,6 +41,12 @@ impl World {
         }
         if !self.all_tellers_watched() {
             return Ok(());
+        }
+        if self.rng.one_in(RECALL_ONE_IN) {
+            let requests = self.users.recalling(&self.newest, &self.checks.records);
+            for (position, request) in (0..).zip(requests) {
+                self.schedule_request(request, position * RECALL_LEAD_US);
+            }
         }
         let mut requests = Vec::new();
         for _ in 0..BURST_REQUESTS {

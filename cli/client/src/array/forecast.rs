@@ -8,11 +8,11 @@ use super::{
     spec::is_budget,
     verifiers,
 };
-use crate::{Client, Result, ask};
+use crate::{Client, Result, jobs::JobSearch};
 use matrixai_proto::{envelope::Signer, v1};
 
-/// The number of earlier jobs searched for one with the same name.
-const JOBS_SEARCHED: u32 = 1_000;
+/// The number of earlier jobs with the same name that are searched for one that has run a task.
+const JOBS_SEARCHED: u32 = 50;
 
 /// The forecast of where one array job would run, what it would rent and how long it would take.
 #[derive(Debug)]
@@ -50,12 +50,6 @@ impl Client {
         mut arrays: Vec<PreparedArray>,
     ) -> Result<Vec<ArrayForecast>> {
         let account = self.own_account(signer).await?;
-        let request = v1::ListJobsRequest {
-            owner: account.clone(),
-            limit: JOBS_SEARCHED,
-            ..Default::default()
-        };
-        let earlier = ask!(self, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
         bundle::check_cluster(self, &arrays).await?;
         for array in &mut arrays {
             listings::apply_terms(self, array).await?;
@@ -89,6 +83,8 @@ impl Client {
             if array.command.max_running > 0 {
                 at_once = at_once.min(array.command.max_running.into());
             }
+            let search = JobSearch::named(&account, &array.command.name, JOBS_SEARCHED);
+            let earlier = self.search_jobs(&search).await?.jobs;
             let duration = DurationEstimate::of(&earlier, &array.command, at_once);
             forecasts.push(ArrayForecast { array, placement, rental, duration });
         }

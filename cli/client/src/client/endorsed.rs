@@ -71,17 +71,34 @@ impl Client {
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn offers_of(&self, owner: Vec<u8>, all: bool) -> Result<Vec<v1::Offer>> {
-        if !self.confirms_reads() {
-            return Ok(ask!(
-                self,
-                market_client::MarketClient.list_offers,
-                v1::ListOffersRequest { all, owner }
-            )?
-            .offers);
+        Ok(self.offers_page(owner, all, Vec::new()).await?.offers)
+    }
+
+    /// Fetches offers like [`Self::offers_of`], starting at the cursor of an earlier reply. The voters
+    /// endorse only the first page, so later pages rest on the word of one coordinator.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn offers_page(
+        &self,
+        owner: Vec<u8>,
+        all: bool,
+        cursor: Vec<u8>,
+    ) -> Result<v1::ListOffersReply> {
+        /// The number of offers on a full page.
+        const PAGE: usize = 10_000;
+        let request = v1::ListOffersRequest { all, owner: owner.clone(), cursor, limit: 0 };
+        if !self.confirms_reads() || !request.cursor.is_empty() {
+            return ask!(self, market_client::MarketClient.list_offers, request);
         }
-        let reply: Option<v1::ListOffersReply> =
-            self.confirmed(Kind::Offers(v1::OffersQuery { all, owner })).await?;
-        Ok(reply.unwrap_or_default().offers)
+        let mut reply: v1::ListOffersReply =
+            self.confirmed(Kind::Offers(v1::OffersQuery { all, owner })).await?.unwrap_or_default();
+        if all && reply.offers.len() >= PAGE {
+            // An endorsed answer has no cursor.
+            reply.next_cursor =
+                ask!(self, market_client::MarketClient.list_offers, request)?.next_cursor;
+        }
+        Ok(reply)
     }
 
     /// Checks that the machine which runs a task has sent this answer to a claim, so that no coordinator can

@@ -5,7 +5,7 @@ use matrixai_proto::v1;
 
 impl Client {
     /// Fetches up to `limit` of an account's jobs, newest first, or those of all accounts if
-    /// `owner` is empty.
+    /// `owner` is empty. A coordinator returns at most 1,000, and [`Self::search_jobs`] finds the rest.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
@@ -66,12 +66,12 @@ impl Client {
     }
 
     /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is
-    /// empty.
+    /// empty. The reply has the newest 10,000 agreements, and a cursor if there are more.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn list_orders(&self, account: Vec<u8>, all: bool) -> Result<v1::ListOrdersReply> {
-        let request = v1::ListOrdersRequest { account, all };
+        let request = v1::ListOrdersRequest { account, all, ..Default::default() };
         ask!(self, market_client::MarketClient.list_orders, request.clone())
     }
 

@@ -3,12 +3,12 @@
 use crate::{
     Client, JobState, Result,
     format::{count, short_id},
+    jobs::JobSearch,
 };
 use matrixai_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum numbers of the account's jobs that are examined, and that a sentence names.
-const JOBS_MAX: u32 = 1_000;
+/// The maximum number of jobs that a sentence names.
 const NAMED_MAX: usize = 8;
 
 /// The machines that the buyer's open jobs rent, which no further job can rent.
@@ -24,7 +24,7 @@ impl EarlierRentals {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn of(client: &Client, account: &[u8]) -> Result<Self> {
-        let jobs = client.list_jobs(account.to_vec(), JOBS_MAX).await?;
+        let jobs = client.open_jobs(&JobSearch::owned_by(account)).await?;
         let open: Vec<&v1::Job> = jobs.iter().filter(|job| JobState::of(job).is_open()).collect();
         if open.is_empty() {
             return Ok(Self::default());

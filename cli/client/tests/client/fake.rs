@@ -7,6 +7,8 @@
 #[allow(dead_code, unreachable_pub, reason = "the tests of real clusters share this module")]
 #[path = "../../../tests/harness/interposer.rs"]
 mod interposer;
+
+mod history;
 mod machine;
 mod market;
 

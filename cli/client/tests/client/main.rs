@@ -6,6 +6,7 @@
 
 mod arrays;
 mod fake;
+mod history;
 mod language;
 mod offers;
 mod rewards;

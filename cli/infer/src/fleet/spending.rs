@@ -65,7 +65,9 @@ impl Fleet {
         if !is_due || self.store.is_none() {
             return Ok(());
         }
-        for job in self.buyer.jobs_of(&self.pinned.vault).await? {
+        // A claim is saved before its command is sent, so no unknown job with a cost is older.
+        let since_ms = self.budget.borrow().oldest_claim_ms().unwrap_or(began_ms);
+        for job in self.buyer.jobs_of(&self.pinned.vault, since_ms).await? {
             job.id
                 .try_into()
                 .into_iter()

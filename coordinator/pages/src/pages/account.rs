@@ -28,7 +28,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let ordered = ask!(
         context.site,
         MarketClient.list_orders,
-        v1::ListOrdersRequest { account: account.id.clone(), all: true }
+        v1::ListOrdersRequest { account: account.id.clone(), all: true, ..Default::default() }
     )?;
     let movements = statement::newest(context, &account.id).await?;
     let (lines, _) = statement::lines(&movements, &ordered.agreements, ROWS as usize);
@@ -123,6 +123,10 @@ pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
                 "This account has not submitted any jobs.",
             ),
         ),
+        note(&html(
+            "<a href=\"/jobs?account={}\">View all jobs of this account</a>",
+            &[&hex::encode(&account.id)],
+        )),
     ]);
     Ok(Page::new(Section::Network, title, content))
 }

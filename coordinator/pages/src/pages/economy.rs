@@ -2,7 +2,7 @@
 
 use crate::{
     components::{card, definition_list, heading, stack, stat_cards, two_columns},
-    html::html,
+    html::{Html, html},
     layout::{Page, Section},
     problem::Result,
     request_context::RequestContext,
@@ -79,6 +79,34 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &card("origins", "Sources of MAI", &origins),
             &card("budgets", "Network funds", &budgets),
         ),
+        state_limits(&policy).unwrap_or_default(),
     ]);
     Ok(Page::new(Section::Network, "Economy", content))
+}
+
+/// Renders the limits on the coordinators' memory and log, which an older cluster does not have.
+fn state_limits(policy: &v1::GetPolicyReply) -> Option<Html> {
+    let (retirement, budgets) = policy.retirement.as_ref().zip(policy.budgets.as_ref())?;
+    let limit = |bytes: u64| if bytes == 0 { "unlimited".to_owned() } else { units::bytes(bytes) };
+    let usage = |used, bytes| format!("{}; {} in use", limit(bytes), units::bytes(used));
+    let limits = definition_list(&[
+        ("State of all accounts", &usage(policy.used_state_bytes, budgets.total_state_bytes)),
+        ("State of one account", &limit(budgets.account_state_bytes)),
+        ("Daily log of one key", &limit(budgets.daily_log_bytes)),
+        (
+            "State of all unfunded accounts",
+            &usage(policy.unfunded_state_bytes, budgets.unfunded_state_bytes),
+        ),
+        ("Daily log of all unfunded accounts", &limit(budgets.unfunded_daily_log_bytes)),
+        ("Least balance of a funded account", &mai(&budgets.funded_balance)),
+    ]);
+    let closed_jobs = definition_list(&[
+        ("Longest time in memory", &units::seconds(retirement.after_s.into())),
+        ("Greatest number in memory", &units::count(retirement.count_max, "job")),
+        ("Greatest size in memory", &units::bytes(retirement.bytes_max)),
+    ]);
+    Some(two_columns(
+        &card("state-budgets", "Budgets for state and log", &limits),
+        &card("retirement", "Retirement of closed jobs to disk", &closed_jobs),
+    ))
 }

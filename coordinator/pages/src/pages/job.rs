@@ -118,7 +118,7 @@ async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::A
     let all = ask!(
         context.site,
         MarketClient.list_orders,
-        v1::ListOrdersRequest { account: job.owner.clone(), all: true }
+        v1::ListOrdersRequest { account: job.owner.clone(), all: true, ..Default::default() }
     )?;
     Ok(all.agreements)
 }

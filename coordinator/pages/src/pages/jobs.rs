@@ -1,5 +1,6 @@
-//! The paginated job list, newest first, filtered by owner, status and name.
+//! The paginated job list, newest first, filtered by owner, state, name and date.
 
+use super::job_filters;
 use crate::{
     components::{self, badge, card, stack, table},
     html::{Html, html},
@@ -9,51 +10,31 @@ use crate::{
     site::ask,
     submitted::Submitted,
     units,
-    widgets::{self, current_value, input, select},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
-use matrixai_views::{ModelJob, Workspace, steps_before};
+use matrixai_views::{ModelJob, Workspace, matches_filters, steps_before};
 use std::collections::BTreeSet;
-
-const PER_PAGE: u32 = 25;
-const STATUS_FILTERS: [(&str, &str); 4] = [
-    ("", "any"),
-    ("open", "waiting or running"),
-    ("done", "completed"),
-    ("failed", "failed or stopped"),
-];
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let query = &context.query;
-    let own = context.account.is_some() && query.text("whose") != "all";
-    let status =
-        STATUS_FILTERS.iter().map(|(name, _)| *name).find(|name| *name == query.text("standing"));
-    let request = v1::ListJobsRequest {
-        owner: if own { context.own_id() } else { Vec::new() },
-        limit: PER_PAGE,
-        skip: (query.page() - 1).saturating_mul(PER_PAGE),
-        standing: status.unwrap_or_default().to_owned(),
-        name: query.text("name").to_owned(),
-    };
+    let owner = if query.text("whose") == "all" { Vec::new() } else { context.own_id() };
+    let request = job_filters::request(query, owner)?;
+    let own = context.is_own(&request.owner);
     let empty_text = match own {
-        _ if !request.standing.is_empty() || !request.name.is_empty() => {
-            "No job matches these filters."
-        }
+        _ if job_filters::is_filtered(&request) => "No job matches these filters.",
+        _ if !request.cursor.is_empty() => "There are no older jobs.",
         true => "You have not started any jobs yet.",
+        false if !request.owner.is_empty() => "This account has not started any jobs yet.",
         false => "No job has been submitted yet.",
     };
-    let mut found = ask!(context.site, JobsClient.list_jobs, request)?;
+    let mut found = ask!(context.site, JobsClient.list_jobs, request.clone())?;
+    let pager = job_filters::pager(query, &found);
+    found.jobs.retain(|job| matches_filters(&request, job));
     Submitted::mark_commands(context, &mut found.jobs).await;
-    let owner_filter = context
-        .account
-        .as_ref()
-        .map(|_| select("Owner", current_value(query, "whose"), &[("", "me"), ("all", "anyone")]));
-    let fields = stack([
-        owner_filter.unwrap_or_default(),
-        select("State", current_value(query, "standing"), &STATUS_FILTERS),
-        input("Name", current_value(query, "name"), "size=\"16\" placeholder=\"any\""),
-    ]);
+    let warning = found.is_incomplete.then(|| {
+        components::note(&"The network has lost some of its records, so old jobs may be missing.")
+    });
     let content = stack([
         html(
             "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New \
@@ -61,13 +42,14 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
              prompts. You see the price before the job starts, and unused funds are refunded.</p>",
             &[],
         ),
-        widgets::filters("/jobs", &fields, "Show"),
+        job_filters::form(query, context.account.is_some()),
+        warning.unwrap_or_default(),
         card(
             "jobs",
             if own { "My jobs, newest first" } else { "Newest first" },
             &list(&found.jobs, &rentals(context, &found.jobs).await?, empty_text),
         ),
-        components::pager(query, (found.jobs.len(), PER_PAGE), None, found.more),
+        pager,
     ]);
     let running = own && found.jobs.iter().any(|job| job.closed_ms == 0 && job.matched_ms > 0);
     Ok(Page::new(Section::Jobs, "Jobs", content).refresh_often(running))
@@ -82,7 +64,8 @@ pub(super) async fn rentals(
         jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
     let mut found = Vec::new();
     for owner in owners {
-        let request = v1::ListOrdersRequest { account: owner.clone(), all: true };
+        let request =
+            v1::ListOrdersRequest { account: owner.clone(), all: true, ..Default::default() };
         let all = ask!(context.site, MarketClient.list_orders, request)?.agreements;
         found.extend(
             jobs.iter()

@@ -111,7 +111,8 @@ async fn capabilities(context: &RequestContext, machine: &[u8]) -> Result<Capabi
 /// empty, only that machine counts.
 async fn has_machine(context: &RequestContext, named: &[u8], kind: JobFormKind) -> Result<bool> {
     let Some(account) = &context.account else { return Ok(false) };
-    let request = v1::ListOrdersRequest { account: account.id.clone(), all: false };
+    let request =
+        v1::ListOrdersRequest { account: account.id.clone(), all: false, ..Default::default() };
     let rentals = ask!(context.site, MarketClient.list_orders, request)?.agreements;
     let own = rentals.iter().filter(|rental| {
         context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named)

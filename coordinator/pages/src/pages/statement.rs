@@ -38,7 +38,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         limit: MOVEMENTS,
     };
     let found = ask!(context.site, AccountsClient.get_statement, request)?;
-    let request = v1::ListOrdersRequest { account: account.id.clone(), all: true };
+    let request =
+        v1::ListOrdersRequest { account: account.id.clone(), all: true, ..Default::default() };
     let agreements = ask!(context.site, MarketClient.list_orders, request)?.agreements;
     let (lines, read) = lines(&found.movements, &agreements, LINES_PER_PAGE);
     let shown = &found.movements[..read];

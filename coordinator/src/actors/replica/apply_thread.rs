@@ -4,11 +4,12 @@
 
 use super::{
     archive_thread::ArchiveSender, block_hash_thread::BlockHashRequest,
-    completion::CompletionSender,
+    completion::CompletionSender, replay_time::ReplayTime,
 };
 use crate::{
     events::{EventRing, LoggedEvent},
     history::History,
+    records::RecordStore,
     replica::{AppliedBatch, Applier, EntryOutput, Input},
     snapshots::SnapshotStore,
     telemetry::Metrics,
@@ -23,6 +24,7 @@ use std::{
         mpsc::{Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
+    time::Instant,
 };
 use tokio::sync::watch;
 
@@ -47,6 +49,8 @@ pub(super) struct ApplyThread {
     pub(super) archive: ArchiveSender,
     pub(super) events: Arc<EventRing>,
     pub(super) history: Arc<History>,
+    pub(super) records: Arc<RecordStore>,
+    pub(super) replay_time: Arc<ReplayTime>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -73,13 +77,16 @@ impl ApplyThread {
         done: &CompletionSender,
     ) {
         while let Ok(request) = queue.recv() {
-            let ((batch, mut news), applied) = match request {
-                ApplyRequest::Apply { entries, view } => (
-                    self.metrics
-                        .apply_seconds
-                        .observe_closure_duration(|| self.applier.apply(&entries, view)),
-                    entries,
-                ),
+            let mut is_snapshot_due = false;
+            let ((mut batch, mut news), applied) = match request {
+                ApplyRequest::Apply { entries, view } => {
+                    let start = Instant::now();
+                    let results = self.applier.apply(&entries, view);
+                    self.metrics.apply_seconds.observe(start.elapsed().as_secs_f64());
+                    let is_tolerant = self.applier.state().tolerates() > 0;
+                    is_snapshot_due = self.replay_time.applied(start.elapsed(), is_tolerant);
+                    (results, entries)
+                }
                 ApplyRequest::Restore(index) => match self.restore(index) {
                     Ok(batch) => {
                         drop(block_hasher.send(BlockHashRequest::Reset(BlockHasher::after(
@@ -95,8 +102,15 @@ impl ApplyThread {
                 },
             };
             self.archive.closed(batch.closings());
+            // A query must find a job's records as soon as its view lacks the job.
+            for entry in &mut batch.entries {
+                self.records.add(std::mem::take(&mut entry.tiles));
+            }
             if let Some(view) = &batch.view {
                 self.views.send_replace(view.clone());
+            }
+            if batch.replaced.is_some() {
+                self.records.state_replaced();
             }
             // Entries are recorded before any caller is answered, because a caller may immediately
             // request a signature for its result.
@@ -110,6 +124,9 @@ impl ApplyThread {
             // The replica is notified first, so that it does not wait for the user-facing indexes
             // and the archive.
             done.send(Input::Applied(batch));
+            if is_snapshot_due {
+                done.send(Input::SnapshotRequested);
+            }
             for (_, of) in
                 applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term))
             {

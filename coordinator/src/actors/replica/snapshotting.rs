@@ -1,10 +1,11 @@
 //! Snapshot I/O, kept off the replica's thread. A blocking thread writes snapshots, and an
 //! asynchronous task fetches them from other coordinators.
 
-use super::completion::CompletionSender;
+use super::{completion::CompletionSender, replay_time::ReplayTime};
 use crate::{
     history::History,
     links::Links,
+    records::RecordStore,
     replica::Input,
     snapshots::{
         SnapshotHeader, SnapshotRef, SnapshotStore,
@@ -33,6 +34,8 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 pub(super) struct SnapshotTasks {
     pub(super) snapshots: SnapshotStore,
     pub(super) history: Arc<History>,
+    pub(super) records: Arc<RecordStore>,
+    pub(super) replay_time: Arc<ReplayTime>,
     pub(super) links: Arc<Links>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) runtime: Handle,
@@ -43,15 +46,22 @@ impl SnapshotTasks {
     pub(super) fn save(&self, header: SnapshotHeader, view: Arc<State>, done: CompletionSender) {
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics.clone());
         let (history, runtime) = (self.history.clone(), self.runtime.clone());
+        let (records, replay_time) = (self.records.clone(), self.replay_time.clone());
+        replay_time.snapshot_begun();
         self.runtime.spawn_blocking(move || {
-            // A restart from this snapshot replays only later entries, so the account statements of
-            // earlier entries must be durable first.
+            // A restart from this snapshot replays only later entries, so the records and the account
+            // statements of earlier entries must be durable first.
+            if let Err(error) = records.wait_durable() {
+                let reason = format!("its records are not on the disk: {error}");
+                return done.send(Input::SnapshotFailed { reason });
+            }
             history.wait_durable(header.index, &runtime);
             let start = Instant::now();
             let saved = snapshots.save(&header, &view);
             // The view is dropped early because it keeps old copies of every page that has changed
             // since it was taken.
             drop(view);
+            replay_time.snapshot_ended(start.elapsed());
             metrics.full_disks.record("snapshots", saved.as_ref());
             match saved {
                 Ok(reference) => {

@@ -5,10 +5,12 @@ use matrixai_state::{
     State,
     accounts::AccountRole,
     admin::{Action, ProposalRow},
+    budgets::Budgets,
     ids::AccountId,
     ledger::supply::MonetaryOperation,
     limits::Limits,
     nodes::NodeRow,
+    records::RetirementPolicy,
 };
 
 /// The maximum number of per-account limit overrides in one response.
@@ -35,6 +37,10 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
         stake: policy.stake.to_string(),
         dispute_outage_s: state.dispute_outage_s(),
         storage_price: state.storage_price().to_string(),
+        retirement: Some(retirement(state.retirement_policy())),
+        budgets: Some(budgets(&state.budgets())),
+        used_state_bytes: state.used_state_bytes().0,
+        unfunded_state_bytes: state.used_state_bytes().1,
         rules_version: state.rules_version(),
         nodes: state.nodes().map(node).collect(),
         proposals: state.proposals().map(proposal).collect(),
@@ -144,6 +150,8 @@ fn action(action: &Action) -> Kind {
         Action::SetStoragePrice(price) => {
             Kind::SetStoragePrice(v1::SetStoragePrice { amount: price.to_string() })
         }
+        Action::SetRetirement(policy) => Kind::SetRetirement(retirement(*policy)),
+        Action::SetBudgets(limits) => Kind::SetBudgets(budgets(limits)),
         Action::PardonMachine(machine) => {
             Kind::PardonMachine(v1::PardonMachine { machine: machine.0.into() })
         }
@@ -162,5 +170,21 @@ fn action(action: &Action) -> Kind {
                 }
             }
         }
+    }
+}
+
+const fn retirement(policy: RetirementPolicy) -> v1::RetirementPolicy {
+    let RetirementPolicy { after_s, count_max, bytes_max } = policy;
+    v1::RetirementPolicy { after_s, count_max, bytes_max }
+}
+
+fn budgets(of: &Budgets) -> v1::Budgets {
+    v1::Budgets {
+        total_state_bytes: of.total_state_bytes,
+        account_state_bytes: of.account_state_bytes,
+        daily_log_bytes: of.daily_log_bytes,
+        unfunded_state_bytes: of.unfunded_state_bytes,
+        unfunded_daily_log_bytes: of.unfunded_daily_log_bytes,
+        funded_balance: of.funded_balance.to_string(),
     }
 }

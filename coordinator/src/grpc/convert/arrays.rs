@@ -28,14 +28,13 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
     let reason =
         whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
-    // Clients read a job's results once it is closed, so it counts as running until they are released.
-    let is_deciding = row.state.closed() && state.reruns(row.id).is_some_and(|of| !of.is_released);
-    let (closed, fault) = closed.filter(|_| !is_deciding).unwrap_or_default();
+    let shown = shown_state(state, row);
+    let (closed, fault) = closed.filter(|_| shown.closed()).unwrap_or_default();
     v1::Job {
         id: row.id.0.to_vec(),
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
-        state: if is_deciding { ArrayState::Running } else { row.state }.as_str().to_owned(),
+        state: shown.as_str().to_owned(),
         reason,
         submitted_ms: row.submitted_ms,
         matched_ms: row.started_ms,
@@ -49,6 +48,13 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         array: Some(array_details(state, row, whole || is_interactive_container(state, row))),
         ..v1::Job::default()
     }
+}
+
+/// Returns the state that clients see. They read a job's results once it is closed, so a verified program
+/// counts as running until its results are released.
+pub(super) fn shown_state(state: &State, row: &ArrayRow) -> ArrayState {
+    let is_deciding = row.state.closed() && state.reruns(row.id).is_some_and(|of| !of.is_released);
+    if is_deciding { ArrayState::Running } else { row.state }
 }
 
 /// Whether a job may be a workspace. Lists have all details of such a job, because they show its

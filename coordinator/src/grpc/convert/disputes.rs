@@ -1,49 +1,17 @@
 //! Converts disputes to protobuf messages, and explains each case in words.
 
-use super::requests::optional_id;
 use matrixai_proto::v1::{self, dispute_case::Claim};
 use matrixai_protocol::calendar::format_utc;
 use matrixai_state::{
     State,
     disputes::{DisputeRow, DisputeStage, EscrowRow, FindingKind, Player, Side, Subject, Verdict},
-    ids::{AccountId, JobId, MachineId},
+    ids::MachineId,
     jobs::JobRow,
     money::InMai,
 };
-use tonic::Status;
 
-/// The maximum number of disputes in one response.
-const LISTED_MAX: usize = 200;
 /// The number of bytes of an id that a sentence shows.
 const SHORT_ID_BYTES: usize = 4;
-
-/// Returns the newest disputes that a request selects.
-pub(crate) fn dispute_list(
-    state: &State,
-    request: &v1::ListDisputesRequest,
-) -> Result<v1::ListDisputesReply, Status> {
-    let job = optional_id("job", &request.job)?.map(JobId);
-    let machine = optional_id("machine", &request.machine)?.map(MachineId);
-    let account = optional_id("account", &request.account)?.map(AccountId);
-    let prefix = request.id_prefix.to_ascii_lowercase();
-    let is_selected = |row: &&DisputeRow| {
-        let mut accounts = row.parties.iter().map(|party| party.owner).chain([row.buyer]);
-        job.is_none_or(|job| row.job == job)
-            && machine.is_none_or(|machine| row.machines().any(|of| of == machine))
-            && account.is_none_or(|account| accounts.any(|of| of == account))
-            && (prefix.is_empty() || hex::encode(row.id.0).starts_with(&prefix))
-    };
-    let candidates: Box<dyn Iterator<Item = &DisputeRow>> = match machine {
-        Some(machine) if request.at_stake => Box::new(state.disputes_of(machine)),
-        _ => Box::new(state.disputes().rev()),
-    };
-    let rows = candidates.filter(is_selected).take(LISTED_MAX);
-    let openings = machine.filter(|_| request.at_stake).map(|machine| state.openings(machine));
-    Ok(v1::ListDisputesReply {
-        disputes: rows.map(|row| dispute(state, row)).collect(),
-        openings: openings.into_iter().flatten().map(|opening| opening.key).collect(),
-    })
-}
 
 pub(crate) fn dispute(state: &State, row: &DisputeRow) -> v1::Dispute {
     let party = |side: Side| {

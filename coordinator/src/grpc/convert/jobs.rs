@@ -2,15 +2,13 @@
 //! rows.
 
 use super::disputes::forfeiture;
-use super::requests::{LIST_DEFAULT, limit, optional_id};
-use crate::catalogue::Catalogue;
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
     State,
     arrays::{ArrayRow, RerunRow},
     drilling::UnitState,
-    ids::{AccountId, JobId, MachineId},
+    ids::{JobId, MachineId},
     jobs::{ExternalVerifier, JobRow, JobState, Member, RoundRow, RoundShare},
     market::OrderTerms,
     power::SpeedRow,
@@ -18,7 +16,6 @@ use matrixai_state::{
     verdicts::{ReplayRow, ReplayState},
 };
 use std::collections::{BTreeMap, BTreeSet};
-use tonic::Status;
 
 /// The level of detail in a job message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,45 +59,17 @@ impl AnyJob {
         self.to_wire_with(state, Detail::Full)
     }
 
+    /// Converts the job to a protobuf message for a list. See `Detail::Summary`.
+    pub(super) fn to_summary(&self, state: &State) -> v1::Job {
+        self.to_wire_with(state, Detail::Summary)
+    }
+
     fn to_wire_with(&self, state: &State, detail: Detail) -> v1::Job {
         match self {
             Self::Training(row) => shown(state, row, detail),
             Self::Array(row, _) => super::arrays::array(state, row, detail == Detail::Full),
         }
     }
-}
-
-/// Returns summaries of the jobs that match a request, newest first. See `Detail::Summary`.
-///
-/// # Errors
-/// Returns INVALID_ARGUMENT for an invalid owner or status filter.
-pub(crate) fn job_list(
-    state: &State,
-    catalogue: &Catalogue,
-    request: &v1::ListJobsRequest,
-) -> Result<v1::ListJobsReply, Status> {
-    let owner = optional_id("owner", &request.owner)?.map(AccountId);
-    if !["", "open", "done", "failed"].contains(&request.standing.as_str()) {
-        return Err(Status::invalid_argument("standing must be \"open\", \"done\" or \"failed\""));
-    }
-    let status_of = |id: &JobId| {
-        let array = state.array(*id).map(|row| (row.state.as_str(), row.state.closed()));
-        match array.or_else(|| state.job(*id).map(|row| (row.state.as_str(), row.state.closed()))) {
-            Some(("settled" | "completed", _)) => "done",
-            Some((_, true)) => "failed",
-            _ => "open",
-        }
-    };
-    let all = catalogue.newest(state, owner, &request.name).into_iter();
-    let mut wanted = all
-        .filter(|id| request.standing.is_empty() || status_of(id) == request.standing)
-        .skip(request.skip as usize);
-    let found = wanted
-        .by_ref()
-        .take(limit(request.limit, LIST_DEFAULT))
-        .filter_map(|id| AnyJob::by_id(state, id));
-    let jobs = found.map(|job| job.to_wire_with(state, Detail::Summary)).collect();
-    Ok(v1::ListJobsReply { jobs, more: wanted.next().is_some() })
 }
 
 fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {

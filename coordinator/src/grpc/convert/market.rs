@@ -2,8 +2,10 @@
 
 use super::{
     machines::{affiliation, fill_measured_times, machine, reliability},
-    requests::WHOLE_LIST_MAX,
+    paging::{self, Page, Paged},
+    requests::{WHOLE_LIST_MAX, optional_id},
 };
+use crate::records::{List, Order, Reader};
 use matrixai_proto::v1;
 use matrixai_state::{
     State,
@@ -17,24 +19,68 @@ use matrixai_state::{
         outlook::{MissedOrder, OfferOutlook, UndercutTrade},
     },
     money::Money,
+    records::Content,
 };
 use std::cmp::Reverse;
+use tonic::Status;
 
-/// Returns the available offers, cheapest first, or with `all` every offer ever made, newest first.
-/// `owner` optionally restricts the list to one account.
-pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>, all: bool) -> Vec<v1::Offer> {
-    let wanted = |row: &&OfferRow| owner.is_none_or(|owner| row.owner == AccountId(owner));
-    if !all {
-        return state
-            .available_offers()
-            .filter(wanted)
-            .take(WHOLE_LIST_MAX)
-            .map(|row| offer(state, row))
-            .collect();
+impl Paged for OfferRow {
+    fn order(&self) -> Order {
+        Order::of_offer(self)
     }
-    let mut rows: Vec<&OfferRow> = state.offers().filter(wanted).collect();
-    rows.sort_unstable_by_key(|row| Reverse(row.sequence));
-    rows.into_iter().take(WHOLE_LIST_MAX).map(|row| offer(state, row)).collect()
+
+    fn of(content: Content) -> Option<Self> {
+        if let Content::Offer(row) = content { Some(*row) } else { None }
+    }
+}
+
+impl Paged for AgreementRow {
+    fn order(&self) -> Order {
+        Order::of_agreement(self)
+    }
+
+    fn of(content: Content) -> Option<Self> {
+        if let Content::Agreement(row) = content { Some(*row) } else { None }
+    }
+}
+
+/// Returns the available offers, cheapest first. `owner` optionally restricts the list to one account.
+pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Offer> {
+    let wanted = |row: &&OfferRow| owner.is_none_or(|owner| row.owner == AccountId(owner));
+    state
+        .available_offers()
+        .filter(wanted)
+        .take(WHOLE_LIST_MAX)
+        .map(|row| offer(state, row))
+        .collect()
+}
+
+/// Returns the available offers, or with `all` a page of every offer ever made, newest first.
+///
+/// # Errors
+/// Fails for an invalid owner or cursor, and while this coordinator is fetching records.
+pub(crate) fn offer_list(
+    reader: &Reader<'_>,
+    request: &v1::ListOffersRequest,
+) -> Result<v1::ListOffersReply, Status> {
+    let (view, owner) = (reader.view(), optional_id("owner", &request.owner)?);
+    if !request.all {
+        return Ok(v1::ListOffersReply { offers: offers(view, owner), next_cursor: Vec::new() });
+    }
+    let Page { state, rows, next_cursor } = paging::page(
+        reader,
+        (view.offers(), Some(List::Offers(owner))),
+        |row| owner.is_none_or(|owner| row.owner.0 == owner),
+        (&request.cursor, page_size(request.limit)),
+    )?;
+    Ok(v1::ListOffersReply {
+        offers: rows.iter().map(|row| offer(&state, row)).collect(),
+        next_cursor,
+    })
+}
+
+fn page_size(asked: u32) -> usize {
+    if asked == 0 { WHOLE_LIST_MAX } else { WHOLE_LIST_MAX.min(asked as usize) }
 }
 
 fn offer(state: &State, row: &OfferRow) -> v1::Offer {
@@ -96,27 +142,33 @@ fn trade(row: &TradeRow) -> v1::Trade {
     }
 }
 
-/// Returns the open orders (highest price limit first) and the agreements (newest first),
+/// Returns the open orders (highest price limit first) and a page of the agreements (newest first),
 /// optionally only those to which one account is a party.
-pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1::ListOrdersReply {
-    let account = account.map(AccountId);
+///
+/// # Errors
+/// Fails for an invalid account or cursor, and while this coordinator is fetching records.
+pub(crate) fn orders(
+    reader: &Reader<'_>,
+    request: &v1::ListOrdersRequest,
+) -> Result<v1::ListOrdersReply, Status> {
+    let (state, account) =
+        (reader.view(), optional_id("account", &request.account)?.map(AccountId));
     let mut orders: Vec<&OrderRow> =
         state.orders().filter(|row| account.is_none_or(|account| row.buyer == account)).collect();
     orders.sort_unstable_by_key(|row| (Reverse(row.price_limit), row.sequence));
-    let side = |row: &&AgreementRow| {
+    let is_selected = |row: &AgreementRow| {
         account.is_none_or(|account| row.buyer == account || row.seller == account)
+            && (request.all || row.closed.is_none())
     };
-    let mut agreements: Vec<&AgreementRow> =
-        state.agreements().filter(side).filter(|row| all || row.closed.is_none()).collect();
-    agreements.sort_unstable_by_key(|row| (Reverse(row.matched_ms), row.id));
-    v1::ListOrdersReply {
+    let list = request.all.then(|| List::Agreements(account.map(|of| of.0)));
+    let size = (request.cursor.as_slice(), page_size(request.limit));
+    let Page { state, rows, next_cursor } =
+        paging::page(reader, (state.agreements(), list), is_selected, size)?;
+    Ok(v1::ListOrdersReply {
         orders: orders.into_iter().take(WHOLE_LIST_MAX).map(order).collect(),
-        agreements: agreements
-            .into_iter()
-            .take(WHOLE_LIST_MAX)
-            .map(|row| agreement(state, row))
-            .collect(),
-    }
+        agreements: rows.iter().map(|row| agreement(&state, row)).collect(),
+        next_cursor,
+    })
 }
 
 /// Converts a rentable machine or pool to a listing.

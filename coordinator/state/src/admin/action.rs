@@ -44,6 +44,8 @@ impl Action {
             | Action::RaiseTolerance(_)
             | Action::SetDisputeOutage(_)
             | Action::SetStoragePrice(_)
+            | Action::SetRetirement(_)
+            | Action::SetBudgets(_)
             | Action::SetPowerPolicy(_)
             | Action::PardonMachine(_)
             | Action::Money { .. }
@@ -81,6 +83,8 @@ impl Action {
             | Action::SetPowerPolicy(_)
             | Action::SetDisputeOutage(_)
             | Action::SetStoragePrice(_)
+            | Action::SetRetirement(_)
+            | Action::SetBudgets(_)
             | Action::SetDisagreement { .. } => Ok(()),
             Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
             Action::PardonMachine(machine) => presence::check_pardon(state, *machine),
@@ -187,6 +191,15 @@ impl Action {
                 );
             }
             Action::SetStoragePrice(price) => state.set_storage_price(ctx, *price),
+            Action::SetRetirement(policy) => {
+                state.records.set_policy(*policy);
+                let text = format!("Closed jobs stay in memory for up to {} s.", policy.after_s);
+                ctx.event("policy.retirement", [0; 20], text);
+            }
+            Action::SetBudgets(budgets) => {
+                state.budgets.set_limits(*budgets);
+                ctx.event("policy.budgets", [0; 20], "The budgets for state and log have changed.");
+            }
             Action::PardonMachine(machine) => presence::pardon(state, ctx, *machine),
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);

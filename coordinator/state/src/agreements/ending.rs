@@ -32,7 +32,9 @@ use crate::{
     money::Money,
     outcome::{Outcome, Refusal},
     power::effective,
+    records::queue,
     reliability,
+    rows::records::Retiree,
     rows::{
         agreements::{AgreementRow, Earning, MS_PER_S, after},
         market::OrderRow,
@@ -197,6 +199,7 @@ pub(crate) fn close(
             (online_ms, None, None, None);
         (row.reorder, row.closed, row.closed_ms, row.next) = (again, Some(reason), closed_ms, None);
     });
+    queue::ended(state, closed_ms, Retiree::Agreement(agreement));
     pay::close(state, ctx, agreement, earned);
     let refunded = if next.is_some() { Money::ZERO } else { remainder };
     orders::refund(state, ctx, Parties { agreement, buyer, seller }, refunded);

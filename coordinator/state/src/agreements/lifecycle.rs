@@ -12,6 +12,7 @@ use crate::{
     money::{InMai, Money},
     outcome::{Detail, Outcome, Refusal},
     power::effective,
+    records::queue,
     rows::{
         agreements::{AgreementRow, Earning, after},
         machines::MachineRow,
@@ -84,6 +85,7 @@ pub(crate) fn begin(
     );
     ctx.event("agreement.made", id, text);
     state.agreements.rows.insert(row);
+    queue::agreement_made(state, id, order.array);
     state.pools.record_sale(matched.machine, Earning::Agreement(id));
     if let Some(array) = order.array {
         state.arrays.add_rental(array, id);

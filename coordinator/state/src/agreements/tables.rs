@@ -9,7 +9,7 @@ use crate::{
 };
 
 subsystem! {
-    /// All rental agreements, open and closed.
+    /// The rental agreements that have not retired.
     Agreements {
         pub(super) rows: Keyed<AgreementRow> = "agreements",
         /// The started rentals of verified programs, until they are settled.
@@ -20,6 +20,11 @@ subsystem! {
 impl Agreements {
     pub(crate) fn get(&self, agreement: &AgreementId) -> Option<&AgreementRow> {
         self.rows.get(agreement)
+    }
+
+    /// Removes a settled agreement that retires.
+    pub(crate) fn remove(&mut self, agreement: AgreementId) -> Option<AgreementRow> {
+        self.rows.remove(&agreement)
     }
 
     /// Returns the verified program for which a rental works exclusively, if there is one.

@@ -3,6 +3,7 @@
 
 use super::{lease, reports};
 use crate::{
+    budgets,
     command::arrays::AppendTasks,
     context::Context,
     ids::AccountId,
@@ -12,8 +13,8 @@ use crate::{
 use matrixai_protocol::array::{CHUNKS_MAX, PARTS_MAX};
 
 /// Appends tasks, whose indices continue from the job's last task. The checks are, in order: the
-/// job is open, the task limit is respected, and the new tasks have input lines exactly if the
-/// existing tasks do.
+/// job is open, the task limit is respected, the new tasks have input lines exactly if the
+/// existing tasks do, and the budgets allow new work.
 pub(crate) fn append(
     state: &mut State,
     ctx: &mut Context,
@@ -51,6 +52,11 @@ pub(crate) fn append(
     }
     if program.more_lines.len() >= PARTS_MAX && cmd.lines.is_some() {
         return bad("input lines can be appended at most 1,024 times: append larger batches");
+    }
+    if cmd.tasks > 0
+        && let Err(refusal) = budgets::check(state, ctx.now_ms, owner, budgets::BATCH_BYTES)
+    {
+        return refusal.into();
     }
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         (row.spec.tasks, row.open) = (tasks, !cmd.last);

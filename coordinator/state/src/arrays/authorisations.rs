@@ -4,6 +4,7 @@
 
 use crate::ids::MachineId;
 use crate::{
+    budgets,
     context::Context,
     ids::{AccountId, Hash, JobId},
     invariants::ensure,
@@ -13,7 +14,8 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::sha256;
-use std::collections::BTreeMap;
+use prost::Message as _;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The size in bytes above which an envelope is not kept for an account or a machine, which would be forever.
 const PERMANENT_BYTES_MAX: usize = 16 << 10;
@@ -56,6 +58,9 @@ pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcom
     let hash = sha256(&[envelope]);
     if !state.arrays.envelopes.contains(&hash) {
         state.arrays.envelopes.insert(hash, (0, envelope.into()));
+        if let Some(account) = state.account_of_key(&ctx.key) {
+            budgets::charge(state, ctx.now_ms, account, envelope.len() as u64);
+        }
     }
     subjects
         .into_iter()
@@ -75,24 +80,50 @@ pub(super) fn release(state: &mut State, subject: Subject) {
         state.arrays.envelope_uses.remove(&(subject, hash));
         match state.arrays.envelopes.get_mut(&hash) {
             Some((uses, _)) if *uses > 1 => *uses = uses.saturating_sub(1),
-            _ => drop(state.arrays.envelopes.remove(&hash)),
+            _ => {
+                let Some((_, envelope)) = state.arrays.envelopes.remove(&hash) else { continue };
+                if let Some(account) = signer(state, &envelope) {
+                    budgets::release(state, account, envelope.len() as u64);
+                }
+            }
         }
     }
 }
 
+/// The field of an envelope that names its signer. Decoding only this field copies no payload.
+#[derive(prost::Message)]
+struct EnvelopeKey {
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+}
+
+/// Returns the account that has signed an envelope, and whose budget pays for keeping it.
+fn signer(state: &State, envelope: &[u8]) -> Option<AccountId> {
+    state.account_of_key(EnvelopeKey::decode(envelope).ok()?.key.as_slice().try_into().ok()?)
+}
+
 impl State {
+    /// Returns the signer and the size in bytes of each kept envelope. Those that have changed an
+    /// account's keys are included only `with_key_changes`.
+    pub(crate) fn kept_envelopes(&self, with_key_changes: bool) -> Vec<(AccountId, u64)> {
+        let is_left_out = |subject| !with_key_changes && self.account(AccountId(subject)).is_some();
+        let uses = self.arrays.envelope_uses.iter().map(|(key, _)| *key);
+        let left_out: BTreeSet<Hash> =
+            uses.filter(|(subject, _)| is_left_out(*subject)).map(|(_, hash)| hash).collect();
+        let kept = self.arrays.envelopes.iter().filter(|(hash, _)| !left_out.contains(*hash));
+        kept.filter_map(|(_, (_, bytes))| Some((signer(self, bytes)?, bytes.len() as u64)))
+            .collect()
+    }
+
     /// Returns the encoded envelopes that submitted and extended an open job, or that changed an account's key.
     pub fn authorisations(&self, subject: [u8; 20]) -> impl Iterator<Item = &[u8]> {
         of(self, subject).filter_map(|(hash, _)| Some(&*self.arrays.envelopes.get(&hash)?.1))
     }
 
-    /// Returns an account's open array jobs. This reads all array jobs.
+    /// Returns an account's open array jobs.
     pub fn open_arrays_of(&self, owner: AccountId) -> impl Iterator<Item = &ArrayRow> {
-        self.arrays
-            .rows
-            .iter()
-            .map(|(_, row)| row)
-            .filter(move |row| row.owner == owner && !row.state.closed())
+        let listed = self.jobs.listed(owner, (u64::MAX, JobId([0xff; 20])));
+        listed.filter_map(|(_, job)| self.arrays.get(&job)).filter(|row| !row.state.closed())
     }
 
     /// Returns the commands for an account's open jobs whose envelopes an earlier release has not kept.

@@ -10,6 +10,7 @@ use crate::{
     ids::{AccountId, JobId, MachineId},
     leases, limits,
     outcome::{Outcome, Refusal},
+    records::queue,
     rows::{arrays::ArrayState, machines::Lease, time::Timer},
     state::State,
 };
@@ -66,7 +67,9 @@ pub(super) fn close(
     (row.state, row.closed_ms, row.waiting, row.speed) = (to, ctx.now_ms, 0, 0);
     (row.closed, row.reason) = (Some(closed), reason.to_owned());
     let (owner, gang) = (row.owner, row.spec.gang);
-    state.arrays.schedules.remove(&job);
+    if let Some(schedule) = state.arrays.schedules.remove(&job) {
+        state.timers.cancel(schedule.next_ms, Timer::Job(job));
+    }
     authorisations::release(state, job.0);
     if closed == CloseReason::Completed {
         checkpoints::on_job_completed(state, job);
@@ -103,6 +106,7 @@ pub(super) fn close(
         // together.
         lending::wake_machines(state, owner);
     }
+    queue::job_closed(state, job);
     reruns::release_if_decided(state, job);
     renting::release_rentals(state, ctx, owner, job);
     job_dependencies::on_closed(state, ctx, job, closed);

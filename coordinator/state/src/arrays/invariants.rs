@@ -7,7 +7,7 @@ use super::{
 use crate::{
     invariants::ensure,
     rows::{
-        arrays::{ArrayRow, ArrayState, CapacityRow, SpeculativeTwin},
+        arrays::{ArrayLease, ArrayRow, ArrayState, CapacityRow, SpeculativeTwin},
         machines::Lease,
         time::Timer,
     },
@@ -54,11 +54,17 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
             format!("lease {attempt} of array {job} is missing from the index of expected ends")
         })?;
         let knows = |twin: SpeculativeTwin| {
-            let (other, back) = match twin {
-                SpeculativeTwin::Copy(copy) => (copy, SpeculativeTwin::Original(*attempt)),
-                SpeculativeTwin::Original(original) => (original, SpeculativeTwin::Copy(*attempt)),
-            };
-            state.arrays.leases.get(&(*job, other)).is_some_and(|other| other.twin == Some(back))
+            let (SpeculativeTwin::Copy(other) | SpeculativeTwin::Original(other)) = twin;
+            state.arrays.leases.get(&(*job, other)).is_some_and(|row| match twin {
+                SpeculativeTwin::Copy(_) => row.original() == Some(*attempt),
+                SpeculativeTwin::Original(_) => {
+                    let copies = super::copies::of(state, (*job, other), row);
+                    let is_apart =
+                        |copy: &ArrayLease| copy.end <= lease.first || lease.end <= copy.first;
+                    copies.iter().any(|(token, _)| token == attempt)
+                        && copies.iter().all(|(token, copy)| token == attempt || is_apart(copy))
+                }
+            })
         };
         ensure(lease.twin.is_none_or(knows), || {
             format!(

@@ -87,7 +87,7 @@ pub(super) fn notify_dependents(state: &mut State, ctx: &mut Context, job: JobId
         state.timers.set(ctx.now_ms, Timer::Job(job));
     }
     for dependent in dependents {
-        state.arrays.after.remove(&(job, dependent));
+        state.arrays.remove_dependency(job, dependent);
         let Some(row) = state.arrays.rows.get(&dependent) else { continue };
         if row.each_of == Some(job) {
             task_dependencies::on_dependency_closed(state, ctx, job, dependent);

@@ -1,6 +1,6 @@
 //! Array leases. A lease assigns a range of chunks to one machine and tracks its progress.
 
-use super::{grace, lending, parallel_leases, remaining, run_queue};
+use super::{copies, grace, lending, parallel_leases, remaining, run_queue};
 use crate::{
     catalog::royalties,
     context::Context,
@@ -64,11 +64,7 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
         state.timers.cancel(until_ms, Timer::Lease { job, attempt });
     }
     state.arrays.ends.remove(&(job, lease.expected_ms, attempt));
-    if let Some(twin) =
-        lease.copy().or(lease.original()).and_then(|twin| state.arrays.leases.get_mut(&(job, twin)))
-    {
-        twin.twin = None;
-    }
+    copies::unlink(state, (job, attempt), &lease);
     remaining::remove_gaps(state, job, attempt);
     parallel_leases::remove_additional(state, lease.machine, job, attempt);
     let row = state.arrays.rows.get(&job);
@@ -218,6 +214,9 @@ pub(super) fn grant(
         twin: copy_of.map(SpeculativeTwin::Original),
     };
     state.arrays.leases.insert((job, attempt), lease);
+    if let Some(original) = copy_of {
+        copies::link(state, (job, original), attempt);
+    }
     grace::set_rental_timer(state, job, machine);
     state.arrays.ends.insert((job, expected_ms, attempt), ());
     ctx.notify_machine(machine);

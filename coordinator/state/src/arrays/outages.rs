@@ -10,12 +10,13 @@
 //! - The job's waiting time runs out, and the chunks are leased again. With `--away 0` this happens
 //!   immediately.
 //! - Another machine finishes the chunks. If the job allows speculative copies, idle machines start
-//!   one without delay.
+//!   them without delay, each for other chunks.
 //!
 //! A worker that is paused or stopped reports this and returns its leases (`capacity.rs`), so no
 //! job waits for it.
 
 use super::{
+    copies,
     lease::{self, LeaseStart},
     lost_leases, parallel_leases, pools, remaining,
 };
@@ -28,7 +29,7 @@ use crate::{
     plants::{InjectedBug, is_injected},
     rows::{
         agreements::{MS_PER_S, after},
-        arrays::{ArrayLease, SpeculativeTwin},
+        arrays::ArrayLease,
         machines::Lease,
         time::Timer,
     },
@@ -192,18 +193,17 @@ pub(super) fn copy(
     let (attempt, first, count) =
         suspended(state, job).take(SCANNED_MAX).find_map(|(attempt, _)| {
             let lease = state.arrays.leases.get(&(job, attempt));
-            let lease = lease.filter(|lease| lease.twin.is_none() && is_safe(lease))?;
-            let (first, count) = remaining::in_lease(state, job, attempt, lease.first, lease.end)
-                .into_iter()
-                .next()?;
+            let lease =
+                lease.filter(|lease| copies::may_add(state, job, lease) && is_safe(lease))?;
+            let parts = copies::uncovered(lease, &copies::of(state, (job, attempt), lease));
+            let (first, count) = parts.into_iter().find_map(|part| {
+                remaining::in_lease(state, job, attempt, part.start, part.end).into_iter().next()
+            })?;
             Some((attempt, first, count))
         })?;
     let count = count.min(at_once.div_ceil(row.spec.chunks().block_tasks.max(1)));
     let blocks = first..first.saturating_add(count);
-    let copy =
-        lease::grant(state, ctx, job, machine, blocks, Some(attempt), LeaseStart::now(at_once))?;
-    state.arrays.leases.get_mut(&(job, attempt))?.twin = Some(SpeculativeTwin::Copy(copy));
-    Some(copy)
+    lease::grant(state, ctx, job, machine, blocks, Some(attempt), LeaseStart::now(at_once))
 }
 
 /// Describes the unreachable machine that a job is waiting for. Returns `None` while any of its

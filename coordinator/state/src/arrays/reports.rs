@@ -96,7 +96,8 @@ pub(crate) fn chunks_done(
     {
         return Refusal::BadBlocks.into();
     }
-    let (twin, first, lease_end) = (lease.copy().or(lease.original()), lease.first, lease.end);
+    let copies = super::copies::of(state, (job, attempt), lease).into_iter().map(|(copy, _)| copy);
+    let (twins, first, lease_end) = (copies.chain(lease.original()), lease.first, lease.end);
     let (mut dependents, mut already_counted) = (Vec::new(), 0);
     if aligned && !(is_copy && remaining::is_reported(state, job, cmd.first)) {
         dependents = task_dependencies::release(state, job, cmd.first, end);
@@ -130,8 +131,8 @@ pub(crate) fn chunks_done(
     // Tasks in partial reports were measured when they were reported.
     lease::measure(state, ctx.now_ms, job, machine, tasks.saturating_sub(already_counted));
     stealing::update_estimates(state, ctx.now_ms, job, attempt);
-    // End this lease and its speculative twin if they have no chunks left.
-    for attempt in iter::once(attempt).chain(twin) {
+    // End this lease and its speculative twins if they have no chunks left.
+    for attempt in iter::once(attempt).chain(twins) {
         let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied() else { continue };
         if remaining::in_lease(state, job, attempt, lease.first, lease.end).is_empty() {
             lease::remove(state, job, attempt);

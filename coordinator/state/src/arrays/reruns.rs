@@ -16,13 +16,13 @@ use crate::{
     command::arrays::{BlocksDone, SubmitArray},
     ids::{Hash, JobId, MachineId},
     invariants::ensure,
+    records::queue,
     rows::{arrays::ArrayState, reruns::RerunRow},
     state::State,
 };
 use matrixai_protocol::{
     array::{CHUNKS_MAX, Vault, Work},
     reruns::{RerunTerms, claims_hash},
-    sha256,
     verification::{AnswerCommitment, VerificationTerms},
 };
 
@@ -82,12 +82,6 @@ impl State {
     }
 }
 
-/// Returns the vault of the results that one machine stores for a verified program.
-pub(crate) fn vault(job: JobId, machine: MachineId) -> Vault {
-    let hash = sha256(&[b"MatrixAI/rerun/vault/v1", &job.0, &machine.0]);
-    hash.first_chunk().copied().unwrap_or_default()
-}
-
 /// Returns the job whose readers may now read the results in a machine's vault, if there is one.
 pub(crate) fn released_to(state: &State, vault: &Vault) -> Option<JobId> {
     let (job, machine) = *state.arrays.withheld.get(vault)?;
@@ -141,7 +135,7 @@ pub(super) fn configure(state: &mut State, job: JobId, terms: RerunTerms, is_exa
 pub(super) fn on_reported(state: &mut State, now_ms: u64, machine: MachineId, report: &BlocksDone) {
     let BlocksDone { job, first, count, failed, fuel, .. } = *report;
     let Some(row) = state.reruns(job).copied() else { return };
-    state.arrays.withheld.insert(vault(job, machine), (job, machine));
+    state.arrays.withheld.insert(super::tables::withheld_vault(job, machine), (job, machine));
     // Closing a job stops its running tasks, so a rerun would not give the same results.
     if state.arrays.rows.get(&job).is_none_or(|array| array.state.closed()) {
         return;
@@ -220,6 +214,7 @@ pub(super) fn release_if_decided(state: &mut State, job: JobId) {
         && let Some(row) = state.arrays.reruns.get_mut(&job)
     {
         row.is_released = true;
+        queue::unlist(state, job);
     }
 }
 

@@ -2,7 +2,7 @@
 //! changes.
 
 use super::{
-    gang, grace, lease,
+    copies, gang, grace, lease,
     matching::{self, fits, user},
     parallel_leases, pools, remaining,
 };
@@ -81,12 +81,10 @@ pub(super) fn requeue_chunk(
     chunk: u32,
 ) {
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied() else { return };
-    if let Some((copy, machine)) =
-        lease.copy().and_then(|copy| Some((copy, state.arrays.leases.get(&(job, copy))?.machine)))
-    {
+    for (token, copy) in copies::of(state, (job, attempt), &lease) {
         // The lease that runs a speculative copy of these tasks may hold the same chunk.
-        lease::remove(state, job, copy);
-        leases::end(state, ctx, machine, Lease::Array { job, attempt: copy });
+        lease::remove(state, job, token);
+        leases::end(state, ctx, copy.machine, Lease::Array { job, attempt: token });
     }
     state.arrays.gaps.insert((job, attempt, chunk), ());
     if lease.original().is_none() {
@@ -104,20 +102,22 @@ pub(super) fn requeue(state: &mut State, ctx: &mut Context, job: JobId, attempt:
         return;
     }
     let gaps = remaining::gaps(state, job, attempt);
+    let copies = state.arrays.leases.get(&(job, attempt));
+    let copies = copies.map_or_else(Vec::new, |lease| copies::of(state, (job, attempt), lease));
     let Some(lease) = lease::remove(state, job, attempt) else { return };
     if lease.original().is_some() {
         // This is a speculative copy, and the original lease still runs its chunks.
         return;
     }
-    // The speculative copy becomes the holder of the chunks that it copied.
-    let copy = lease.copy().and_then(|copy| state.arrays.leases.get_mut(&(job, copy)));
-    let copied = copy.map_or((lease.first, lease.first), |copy| {
-        copy.first = copy.first.max(lease.first);
-        (copy.first, copy.end)
-    });
-    let left = [(lease.first, copied.0), (copied.1, lease.end)].into_iter();
+    // Each speculative copy becomes the holder of the chunks that it copied.
+    for (token, _) in &copies {
+        if let Some(copy) = state.arrays.leases.get_mut(&(job, *token)) {
+            copy.first = copy.first.max(lease.first);
+        }
+    }
+    let left = copies::uncovered(&lease, &copies).into_iter();
     let left: Vec<(u32, u32)> =
-        left.flat_map(|(first, end)| remaining::unreported(state, job, first, end)).collect();
+        left.flat_map(|part| remaining::unreported(state, job, part.start, part.end)).collect();
     let left = remaining::without(left, &gaps);
     if !left.is_empty() {
         left.into_iter().for_each(|(first, count)| lease::add_pending(state, job, first, count));

@@ -14,6 +14,7 @@ use crate::{
     ids::{JobId, derive_object_id},
     invariants::ensure,
     outcome::{Detail, Refusal},
+    records::queue,
     rows::{
         arrays::{ArrayRow, ArrayState, ScheduleRow},
         time::Timer,
@@ -39,14 +40,14 @@ pub(super) fn create(
     let bad = |error: CronError| Refusal::BadArray(Detail::new(ArrayError::from(error)));
     let cron = Cron::parse(&every).map_err(bad)?;
     let next_ms = cron.next(ctx.now_ms).ok_or_else(|| bad(CronError::Never))?;
-    submit::check_new(state, row.owner, row.id, 1)?;
+    let bytes = submit::check_new(state, ctx, (&row, &program), 1)?;
     let id = row.id;
     ctx.event(
         "job.scheduled",
         id,
         format!("Account {} scheduled {:?} to be submitted at {every:?}.", row.owner, row.name),
     );
-    submit::insert(state, ctx, ArrayRow { state: ArrayState::Scheduled, ..row }, program);
+    submit::insert(state, ctx, (ArrayRow { state: ArrayState::Scheduled, ..row }, program), bytes);
     let refused = String::new();
     let schedule =
         ScheduleRow { every, cron, next_ms, submitted: 0, last: None, skipped: 0, refused, rent };
@@ -136,6 +137,7 @@ fn submit_next(
     checkpoints::open(state, id, directory, None);
     authorisations::inherit(state, template, id);
     state.custodies.open(id, custody);
+    queue::pin_vault(state, id);
     encryption::inherit(state, template, id);
     volumes::mount(state, id, mounts, false);
     outages::configure(state, id, away_s);

@@ -8,7 +8,7 @@
 //! rules 3 and 4).
 
 use super::{
-    failed_starts, gang,
+    copies, failed_starts, gang,
     lease::{self, LeaseStart},
     matching::{self, concurrency},
     outages, parallel_leases, remaining, returns, run_queue,
@@ -21,7 +21,7 @@ use crate::{
     leases,
     outcome::{Outcome, Refusal},
     rows::{
-        arrays::{ArrayLease, LeaseState, SpeculativeTwin, expected_ms},
+        arrays::{ArrayLease, LeaseState, expected_ms},
         machines::Lease,
         time::Timer,
     },
@@ -54,6 +54,7 @@ pub(super) fn steal_work(
     for job in tails(state, machine) {
         if let Some(attempt) =
             outages::copy(state, ctx, job, machine, concurrency(state, job, machine))
+                .or_else(|| replace_slow_copy(state, ctx, job, machine))
         {
             return Some(Lease::Array { job, attempt });
         }
@@ -103,6 +104,40 @@ impl Thief {
     }
 }
 
+/// Moves a copy of a suspended lease to an idle machine that would finish it in less than four fifths of
+/// its expected remaining time. Lateness is no reason, because no original is running, and a long task
+/// would then be restarted for ever.
+fn replace_slow_copy(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+) -> Option<u32> {
+    outages::suspended(state, job).next()?;
+    let blocks = state.arrays.rows.get(&job).filter(|row| row.may_run())?.spec.chunks();
+    let (at_once, own_speed) = (concurrency(state, job, machine), speed(state, job, machine));
+    let thief = Thief { blocks, at_once, speed: own_speed };
+    let ends = state.arrays.ends.range((job, 0, 0)..=(job, u64::MAX, u32::MAX)).rev();
+    let (token, slow) = ends.take(LEASES_SCANNED_MAX).find_map(|((.., token), ())| {
+        let copy = *state.arrays.leases.get(&(job, *token))?;
+        let duration_ms =
+            STEAL_LATENCY_MS.saturating_add(thief.duration_ms(&(copy.first..copy.end)));
+        let is_sooner = duration_ms.saturating_mul(5)
+            < copy.expected_ms.saturating_sub(ctx.now_ms).saturating_mul(4);
+        let is_measured = state.arrays.members.get(&(job, copy.machine))?.tasks > 0;
+        let is_running = state.replaces(job, &copy) && !outages::is_suspended(state, job, *token);
+        let has_room =
+            copies::may_add(state, job, state.arrays.leases.get(&(job, copy.original()?))?);
+        let is_faster = is_measured && own_speed > speed(state, job, copy.machine);
+        (is_sooner && is_faster && is_running && has_room).then_some((*token, copy))
+    })?;
+    lease::remove(state, job, token);
+    let (range, start) = (slow.first..slow.end, LeaseStart::now(at_once));
+    let copy = lease::grant(state, ctx, job, machine, range, slow.original(), start);
+    leases::end(state, ctx, slow.machine, Lease::Array { job, attempt: token });
+    copy
+}
+
 /// Tries to steal or copy work from the job's leases that are expected to end last.
 fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> StealOutcome {
     // The tasks of a gang-scheduled job must run together, so they cannot move to another machine
@@ -132,8 +167,12 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
             continue;
         }
         // A speculative copy may be as slow as its original, in which case it is replaced.
-        let copied =
-            lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
+        let copied = match copies::of(state, (job, attempt), &lease)[..] {
+            [] => None,
+            [copy] => Some(copy),
+            // The machine has returned from an outage, during which others took over its tasks.
+            _ => continue,
+        };
         let sooner = copied.map_or(lease, |(_, copy)| copy);
         let remaining_ms = remaining_ms(ctx.now_ms, &lease).min(remaining_ms(ctx.now_ms, &sooner));
         // This is the time at which the lease may be late enough to be worth copying.
@@ -215,9 +254,6 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
         let Some(copy) = lease::grant(state, ctx, job, machine, range, Some(attempt), start) else {
             continue;
         };
-        if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
-            lease.twin = Some(SpeculativeTwin::Copy(copy));
-        }
         if let Some((attempt, late)) = copied {
             leases::end(state, ctx, late.machine, Lease::Array { job, attempt });
         }
@@ -365,8 +401,8 @@ pub(crate) fn chunks_returned(
     }
     let mut tasks = row.spec.chunks().tasks_of(end, lease.end.saturating_sub(end));
     // Returned chunks that a speculative copy holds must not be leased a third time.
-    let copy = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
-    if let Some((copy, overlapping)) = copy.filter(|(_, copy)| copy.end > end) {
+    let copies = copies::of(state, (job, attempt), &lease);
+    for (copy, overlapping) in copies.into_iter().filter(|(_, copy)| copy.end > end) {
         if remaining::in_lease(state, job, attempt, lease.first, end).is_empty() {
             returns::requeue(state, ctx, job, attempt);
             leases::end(state, ctx, machine, Lease::Array { job, attempt });

@@ -7,6 +7,7 @@ use super::{
 use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
+    budgets,
     catalog::royalties,
     command::{
         arrays::{DependencyCondition, SubmitArray},
@@ -17,6 +18,7 @@ use crate::{
     jobs::is_valid_name,
     limits,
     outcome::{Detail, Outcome, Refusal},
+    records::queue,
     rows::{
         arrays::{ArrayRow, ArrayState},
         time::Timer,
@@ -264,6 +266,7 @@ pub(crate) fn submit(
         }
         ctx.keep_envelope(id.0, true);
         state.custodies.open(id, custody);
+        queue::pin_vault(state, id);
         encryption::open(state, id, keys);
         volumes::mount(state, id, mounts, is_template);
         outages::configure(state, id, away_s);
@@ -327,7 +330,7 @@ pub(super) fn open(
 ) -> Result<(), Refusal> {
     let (id, owner) = (row.id, row.owner);
     // The job's order to rent machines also counts against the account's limit.
-    check_new(state, owner, id, if rent.is_some() { 2 } else { 1 })?;
+    let bytes = check_new(state, ctx, (&row, &program), if rent.is_some() { 2 } else { 1 })?;
     if let Some(order) = rent {
         renting::rent(state, ctx, owner, id, order)?;
     }
@@ -344,10 +347,8 @@ pub(super) fn open(
         row.waiting = blocks;
         state.arrays.waiting.insert((id, 0), blocks);
     }
-    after.into_iter().for_each(|before| {
-        state.arrays.after.insert((before, id), ());
-    });
-    insert(state, ctx, row, program);
+    after.into_iter().for_each(|before| state.arrays.add_dependency(before, id));
+    insert(state, ctx, (row, program), bytes);
     if let Some(before) = each_of {
         task_dependencies::register(state, id, before);
     }
@@ -359,24 +360,32 @@ pub(super) fn open(
     Ok(())
 }
 
-/// Checks that the id is unused and that the account may open `more` additional jobs or orders.
+/// Checks that the id is unused, that the account may open `more` additional jobs or orders, and that
+/// the budgets allow the job. Returns the bytes that it costs.
 pub(super) fn check_new(
     state: &State,
-    owner: AccountId,
-    id: JobId,
+    ctx: &Context,
+    rows @ (row, _): (&ArrayRow, &Program),
     more: u32,
-) -> Result<(), Refusal> {
-    if state.jobs.contains(&id) || state.arrays.rows.contains(&id) {
+) -> Result<u64, Refusal> {
+    if state.jobs.contains(&row.id) || state.arrays.rows.contains(&row.id) {
         return Err(Refusal::IdReused);
     }
-    limits::check_open(state, owner, more)
+    limits::check_open(state, row.owner, more)?;
+    let bytes = budgets::job_bytes(&rows);
+    budgets::check(state, ctx.now_ms, row.owner, bytes).map(|()| bytes)
 }
 
-/// Inserts the rows of a new array job.
-pub(super) fn insert(state: &mut State, ctx: &Context, row: ArrayRow, program: Program) {
+/// Inserts the rows of a new array job, which costs this many bytes.
+pub(super) fn insert(
+    state: &mut State,
+    ctx: &Context,
+    (row, program): (ArrayRow, Program),
+    bytes: u64,
+) {
     let (id, owner) = (row.id, row.owner);
     state.arrays.programs.insert(id, program);
     state.arrays.rows.insert(id, ArrayRow { index: ctx.index, submitted_ms: ctx.now_ms, ..row });
-    state.jobs.record_submission(ctx.index, id);
+    queue::job_opened(state, ctx.now_ms, (ctx.index, id), bytes);
     limits::opened(state, owner);
 }

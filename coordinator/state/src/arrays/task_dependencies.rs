@@ -71,7 +71,7 @@ pub(super) fn check(
 /// Registers a new job's per-task dependency on a running job. Chunks that are already reported
 /// there become pending.
 pub(super) fn register(state: &mut State, job: JobId, dependency: JobId) {
-    state.arrays.after.insert((dependency, job), ());
+    state.arrays.add_dependency(dependency, job);
     if let Some(row) = state.arrays.rows.get_mut(&dependency) {
         row.dependents.push(job);
     }

@@ -39,7 +39,7 @@ use matrixai_protocol::{
 /// The maximum number of open checks of a serving job.
 const SERVING_OPEN_MAX: u32 = 4_096;
 /// The time after the end of a serving job within which its answers may be sampled, in ms.
-const SAMPLING_WINDOW_MS: u64 = 3_600_000;
+pub(crate) const SAMPLING_WINDOW_MS: u64 = 3_600_000;
 /// The maximum number of the buyer's machines among which a verifier is elected.
 const CANDIDATES_MAX: usize = 256;
 /// The number of elections after which a check is given up. Every election counts, because a

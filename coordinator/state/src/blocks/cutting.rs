@@ -6,14 +6,17 @@ use crate::{
     context::Context,
     effect::Effect,
     ids::MachineId,
+    job_rows::RetiredRows,
     money::Money,
     part::Part as _,
+    records::append,
     rows::{
         blocks::{BlockRow, BlockStage, Cut, Timetable},
         time::BEATS_AFTER,
     },
     state::State,
 };
+use matrixai_proto::v1::RecordKind;
 use matrixai_protocol::{
     blocks::BlockHeader,
     lottery::{SEAT_PARTS, SEATS},
@@ -21,7 +24,7 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeSet;
 
-/// The number of blocks that are retained with their receipts. This is about a week at the default
+/// The number of blocks that stay in the state with their receipts. This is about a week at the default
 /// block length.
 const BLOCKS_RETAINED: u64 = 1_024;
 /// The number of block cuts that are retained. Coordinators hold a view of the state at each cut,
@@ -79,7 +82,7 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     if !busy && chain.cuts.last().is_some_and(over) {
         cut(state, ctx, epoch);
     }
-    prune(state);
+    prune(state, ctx);
 }
 
 /// Ends a block at the current log entry, fixes the weights, and pays all machines in proportion to
@@ -125,9 +128,17 @@ fn cut(state: &mut State, ctx: &mut Context, epoch: u64) {
     state.blocks.rows.insert(row.header.number, row);
 }
 
-fn prune(state: &mut State) {
-    if let Some(old) = state.blocks.newest().checked_sub(BLOCKS_RETAINED) {
-        state.blocks.rows.remove(&old);
+/// Moves the oldest block into a record. Its receipts are copied, because a later block has them too if
+/// this one was not written.
+fn prune(state: &mut State, ctx: &mut Context) {
+    if let Some(old) = state.blocks.newest().checked_sub(BLOCKS_RETAINED)
+        && let Some(row) = state.blocks.rows.remove(&old)
+    {
+        let mut rows = RetiredRows::default();
+        let receipts = row.first_receipt..row.first_receipt.saturating_add(row.header.receipts);
+        rows.many("receipts", state.blocks.receipts.range(receipts));
+        rows.one("blocks", Some((old, row)));
+        append::append(state, ctx, (RecordKind::Block, append::block_id(old)), None, rows);
     }
     let first_retained = state.blocks().next().map_or(0, |row| row.first_receipt);
     let old: Vec<u64> = state

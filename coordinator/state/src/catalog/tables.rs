@@ -20,16 +20,16 @@ subsystem! {
         /// The rights to download, as `(seller, vault, buyer)`. Unlike the sharing of a job, the
         /// seller cannot revoke them.
         pub(super) purchases: Table<(AccountId, Vault, AccountId), (), 64> = "purchases",
-        pub(super) royalties: Table<JobId, RoyaltyRow, 16> = "royalties",
+        pub(super) royalties: Table<JobId, RoyaltyRow, 16> = "royalties" => by_job,
         /// The billed tokens of each report, by job and first task.
-        pub(super) tokens: Table<(JobId, u32), u64, 64> = "billed_tokens",
+        pub(super) tokens: Table<(JobId, u32), u64, 64> = "billed_tokens" => by_job,
         /// The listed models on which buyers may train and run their own adapters.
         pub(super) trainable: Table<ListingId, (), 64> = "trainable_listings",
         /// The meter that may spend each serving job's allowance.
-        pub(super) meters: Table<JobId, MeterId, 64> = "token_meters",
+        pub(super) meters: Table<JobId, MeterId, 64> = "token_meters" => by_job,
         /// The most tokens that a machine has billed for the answers with this root and first task.
         /// Checks and disputes need the number even after its report has been replaced.
-        pub(super) claimed: Table<(JobId, MachineId, u32, Hash), u64, 64> = "claimed_tokens",
-        pub(super) deliveries: Table<JobId, Delivery, 64> = "deliveries",
+        pub(super) claimed: Table<(JobId, MachineId, u32, Hash), u64, 64> = "claimed_tokens" => by_job,
+        pub(super) deliveries: Table<JobId, Delivery, 64> = "deliveries" => by_job,
     }
 }

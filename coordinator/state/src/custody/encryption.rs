@@ -230,6 +230,27 @@ pub(crate) fn release(state: &mut State, job: JobId) {
     }
 }
 
+/// Forgets the keys of a job that retires. Those that it shares with the other jobs of its vault are
+/// forgotten only if it `is_last` of them. The keys of its readers stay, like their rights.
+pub(crate) fn forget(state: &mut State, job: JobId, is_last: bool) {
+    let shared = state.vault_of(job).filter(|_| is_last);
+    for group in [job].into_iter().chain(shared.map(vault_group)) {
+        let all = (group, MachineId([0; 20]))..=(group, MachineId([0xff; 20]));
+        for key in state.custodies.machine_keys.range(all).map(|(key, _)| *key).collect::<Vec<_>>()
+        {
+            state.custodies.machine_keys.remove(&key);
+        }
+    }
+    if let Some((owner, vault)) = shared {
+        state.custodies.account_keys.remove(&(owner, vault, owner));
+    }
+}
+
+/// Returns the id under which the machines' keys of the models in a vault are stored.
+fn vault_group((owner, vault): (AccountId, Vault)) -> JobId {
+    JobId(derive(&[b"MatrixAI/key-group/v1", &owner.0, &vault]))
+}
+
 impl State {
     fn vault_of(&self, job: JobId) -> Option<(AccountId, Vault)> {
         Some((self.owner_of(job)?, self.custodies.get(&job)?.vault))
@@ -238,10 +259,7 @@ impl State {
     /// Returns the id under which the machines' keys of a job are stored. A server rents each machine with a job of its
     /// own, so all jobs of a model share the keys of their vault.
     fn key_group(&self, job: JobId) -> JobId {
-        let vault = self.trust_terms(job).and_then(|_| self.vault_of(job));
-        vault.map_or(job, |(owner, vault)| {
-            JobId(derive(&[b"MatrixAI/key-group/v1", &owner.0, &vault]))
-        })
+        self.trust_terms(job).and_then(|_| self.vault_of(job)).map_or(job, vault_group)
     }
 
     /// Returns the terms of an encrypted training or inference job, or `None` for any other job.

@@ -3,6 +3,7 @@
 use crate::{ids::MachineId, rows::encryption::KeyGrant};
 use crate::{
     ids::{AccountId, JobId},
+    job_rows::RetiredRows,
     market::query::Query,
     part::subsystem,
     table::Table,
@@ -14,16 +15,16 @@ subsystem! {
     Custodies {
         /// The settings of training jobs and array jobs. A job without a row is public and has no
         /// bundle.
-        pub(super) rows: Table<JobId, Custody, 16> = "custodies",
+        pub(super) rows: Table<JobId, Custody, 16> = "custodies" => by_job,
         /// The grants of read access to jobs' private artifacts, as `(owner, vault, reader)`. A
         /// vault id groups the artifacts of one job and its retries.
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",
         /// The condition that a job's verifiers must satisfy, for the jobs that have stated one.
-        pub(super) verifier_queries: Table<JobId, Query, 16> = "verifier_queries",
+        pub(super) verifier_queries: Table<JobId, Query, 16> = "verifier_queries" => by_job,
         /// The owners whose machines may get the key of each encrypted job.
-        pub(super) trusted_owners: Table<JobId, Vec<AccountId>, 16> = "trusted_owners",
+        pub(super) trusted_owners: Table<JobId, Vec<AccountId>, 16> = "trusted_owners" => by_job,
         /// The terms of each encrypted training or inference job.
-        pub(super) terms: Table<JobId, crate::rows::encryption::TrustTermsRow, 16> = "trust_terms",
+        pub(super) terms: Table<JobId, crate::rows::encryption::TrustTermsRow, 16> = "trust_terms" => by_job,
         /// The key of an encrypted job for each machine that may run it, under the job's key group (`encryption.rs`).
         pub(super) machine_keys: Table<(JobId, MachineId), KeyGrant, 16> = "machine_keys",
         /// The key of an encrypted vault for its owner and its readers, as `(owner, vault, recipient)`.
@@ -46,6 +47,17 @@ impl Custodies {
         if let Some(query) = query {
             self.verifier_queries.insert(job, query);
         }
+    }
+
+    /// Returns the owner of every grant of read access.
+    pub(crate) fn sharers(&self) -> impl Iterator<Item = AccountId> {
+        self.readers.iter().map(|((owner, ..), ())| *owner)
+    }
+
+    /// Copies the key of an encrypted vault, as it is sealed to its owner, into a record.
+    pub(crate) fn copy_owners_key(&self, owner: AccountId, vault: Vault, out: &mut RetiredRows) {
+        let key = (owner, vault, owner);
+        out.one("account_keys", self.account_keys.get(&key).map(|grant| (key, grant)));
     }
 
     /// Stores the privacy settings of a new job, if it has any.

@@ -251,6 +251,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::WithdrawListing(c) => Command::Catalog(super::catalog::withdraw(c)?),
         Kind::BuyListing(c) => Command::Catalog(super::catalog::buy(&c)?),
         Kind::ReserveTokens(c) => Command::Catalog(super::catalog::reserve_tokens(&c)?),
+        Kind::Recall(c) => Command::Recall(Box::new(super::records::recall(c)?)),
         Kind::CreateVolume(c) => Command::Storage(super::storage::create(c)?),
         Kind::CommitVolume(c) => Command::Storage(super::storage::commit(&c)?),
         Kind::DeleteVolume(c) => Command::Storage(super::storage::delete_volume(&c)?),
@@ -397,6 +398,11 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
         Kind::RaiseTolerance(c) => Action::RaiseTolerance(c.tolerates),
+        Kind::SetRetirement(c) => Action::SetRetirement(super::records::retirement(c)?),
+        Kind::SetBudgets(c) => {
+            let funded_balance = money("funded_balance", &c.funded_balance)?;
+            Action::SetBudgets(super::records::budgets(&c, funded_balance)?)
+        }
         Kind::SetStoragePrice(c) => Action::SetStoragePrice(money("amount", &c.amount)?),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
         Kind::PardonMachine(c) => Action::PardonMachine(MachineId(array("machine", &c.machine)?)),

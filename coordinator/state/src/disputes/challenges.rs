@@ -44,6 +44,9 @@ pub(crate) fn open(
     if state.owner_of(job).ok_or(Refusal::UnknownJob)? != buyer {
         return Err(Refusal::NotYourJob);
     }
+    if state.is_recalled(job) {
+        return cannot("the dispute period of the job has ended");
+    }
     if state.disputes.keeps_votes(job) {
         return cannot("the job began before the cluster was upgraded");
     }

@@ -99,12 +99,12 @@ pub(super) fn draft(
         [defender, _] => funds::cost(state, job, defender.machine()?, claimed.work_ms),
         _ => Money::ZERO,
     };
+    // The number of disputes falls when other jobs retire, so the first id may be taken.
+    let id = (state.disputes.rows.len()..u64::MAX)
+        .map(|number| DisputeId(derive(&[b"MatrixAI/dispute/v1", &job.0, &number.to_le_bytes()])))
+        .find(|id| !state.disputes.rows.contains(id))?;
     let row = DisputeRow {
-        id: DisputeId(derive(&[
-            b"MatrixAI/dispute/v1",
-            &job.0,
-            &state.disputes.rows.len().to_le_bytes(),
-        ])),
+        id,
         job,
         buyer: state.owner_of(job)?,
         subject,

@@ -2,6 +2,7 @@
 
 use crate::{
     ids::{DisputeId, JobId, MachineId, NodeId},
+    job_rows::RetiredRows,
     keyed::Keyed,
     part::subsystem,
     rows::disputes::{DisputeRow, EscrowRow, Subject},
@@ -15,7 +16,7 @@ subsystem! {
     /// All disputes, and their indexes.
     Disputes {
         pub(super) rows: Keyed<DisputeRow> = "disputes",
-        pub(super) of_job: Table<(JobId, DisputeId), (), 64> = "job_disputes",
+        pub(super) of_job: Table<(JobId, DisputeId), (), 64> = "job_disputes" => by_job,
         /// The disputes without a verdict.
         pub(super) pending: Table<(JobId, Subject), DisputeId, 64> = "pending_disputes",
         /// The disputes in which a machine still has something at stake.
@@ -23,7 +24,7 @@ subsystem! {
         /// The disputes that wait for the coordinators' findings.
         pub(super) hearings: Table<DisputeId, (), 64> = "hearings",
         /// The jobs that were open when the cluster switched to rules with disputes.
-        pub(super) voting_jobs: Table<JobId, (), 64> = "voting_jobs",
+        pub(super) voting_jobs: Table<JobId, (), 64> = "voting_jobs" => by_job,
         /// The outage that the administrators allow, in seconds.
         outage_s: Table<(), u32, 4> = "dispute_outage",
         pub(super) escrows: Table<DisputeId, EscrowRow, 64> = "dispute_escrows",
@@ -76,6 +77,12 @@ impl Disputes {
     pub(crate) fn in_job(&self, job: JobId) -> impl Iterator<Item = &DisputeRow> {
         let all = self.of_job.range((job, DisputeId([0; 20]))..=(job, DisputeId([0xff; 20])));
         all.filter_map(|((_, id), ())| self.rows.get(id))
+    }
+
+    /// Moves the closed disputes of a job into a record.
+    pub(crate) fn take_disputes(&mut self, job: JobId, out: &mut RetiredRows) {
+        let ids: Vec<DisputeId> = self.in_job(job).map(|row| row.id).collect();
+        out.many("disputes", ids.iter().filter_map(|id| self.rows.remove(id)));
     }
 
     /// Returns all disputes about a subject's current result.

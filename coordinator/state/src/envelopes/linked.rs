@@ -30,6 +30,7 @@ pub(super) fn apply(
     let before = state.clone();
     index_sync::begin_link(state);
     let (effects, events, movements) = (ctx.effects.clone(), ctx.events.len(), ctx.movements.len());
+    let tiles = ctx.tiles.len();
     let mut own = commands.by_ref().take(prepared.commands);
     for (position, command) in (0u32..).zip(own.by_ref()) {
         let outcome = decide(state, ctx, prepared, position, command, memos);
@@ -49,6 +50,7 @@ pub(super) fn apply(
     ctx.effects = effects;
     ctx.events.truncate(events);
     ctx.movements.truncate(movements);
+    ctx.tiles.truncate(tiles);
 }
 
 /// Restores the earlier state, but keeps the deduplication windows and the matching engine. No

@@ -1,11 +1,11 @@
 //! The check of all of the state's invariants. Tests and the simulator run it after each log entry.
 
 use crate::{
-    accounts, agreements, arrays, blocks, catalog, disputes, drilling, earning,
+    accounts, agreements, arrays, blocks, budgets, catalog, disputes, drilling, earning,
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
-    pools, power, rewards,
+    pools, power, records, rewards,
     rows::{
         accounts::{AccountRole, KeyOwner},
         admin::ProposalRow,
@@ -24,6 +24,12 @@ impl State {
     /// # Errors
     /// Returns a sentence that describes the first violated invariant.
     pub fn check_invariants(&self) -> Result<(), String> {
+        records::invariants::check(self)?;
+        budgets::recount::check(self)?;
+        records::invariants::without_recalled_jobs(self).as_ref().unwrap_or(self).check_subsystems()
+    }
+
+    fn check_subsystems(&self) -> Result<(), String> {
         self.check_money()?;
         self.check_holds()?;
         ledger::two_phase::check(self)?;

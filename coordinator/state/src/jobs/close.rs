@@ -12,6 +12,7 @@ use crate::{
     ledger::job_holds,
     limits,
     market::{book, release},
+    records::queue,
     reliability,
     rows::jobs::{JobState, RollbackRow},
     state::State,
@@ -57,6 +58,7 @@ pub(crate) fn close(
     book::end_order(state, job.into());
     job_holds::refund(state, ctx, job);
     receipts::job_closed(state, job);
+    queue::job_closed(state, job);
     release::release_machines(state, ctx, job, &members);
     for machine in busy {
         leases::end_all(state, ctx, machine, job);

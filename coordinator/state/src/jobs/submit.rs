@@ -4,6 +4,7 @@
 use super::{early, is_valid_name, language, members};
 use crate::custody::encryption;
 use crate::{
+    budgets,
     closing::CloseReason,
     command::{CancelJob, arrays::Abilities, market::SubmitTraining},
     context::Context,
@@ -12,6 +13,7 @@ use crate::{
     limits,
     market::{book, recruits},
     outcome::{Detail, Outcome, Refusal},
+    records::queue,
     rows::{
         jobs::{JobRow, JobState, Stage},
         market::OrderTerms,
@@ -139,7 +141,9 @@ pub(crate) fn submit_training(
     };
     let order =
         OrderTerms { machines: recruits::owners_to_order(state, ctx.now_ms, &row), ..order };
+    let bytes = budgets::job_bytes(&row);
     let held = limits::check_open(state, owner, 1)
+        .and_then(|()| budgets::check(state, ctx.now_ms, owner, bytes))
         .and_then(|()| book::check_terms(state, owner, &order, memory_bytes))
         .and_then(|()| job_holds::hold_for_job(state, ctx, owner, id, cmd.order.total_limit));
     if let Err(refusal) = held {
@@ -150,7 +154,8 @@ pub(crate) fn submit_training(
     state.custodies.restrict_verifiers(id, cmd.verifier_query.clone());
     encryption::open(state, id, keys);
     limits::opened(state, owner);
-    state.jobs.order.insert((ctx.index, id), ());
+    queue::job_opened(state, ctx.now_ms, (ctx.index, id), bytes);
+    queue::pin_vault(state, id);
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));
     book::place_for_job(state, ctx, id, owner, order, memory_bytes);
     Outcome::created(id)

@@ -2,32 +2,35 @@
 //! only a few rows to keep copying cheap.
 
 use crate::{
-    ids::{JobId, MachineId},
+    ids::{AccountId, JobId, MachineId},
     part::subsystem,
     rows::jobs::{CutRow, JobRow, RollbackRow, RoundRow, RoundShare, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
+use std::ops::RangeBounds;
 
 subsystem! {
     /// Training jobs with their rounds and tasks.
     Jobs {
-        pub(super) rows: Table<JobId, JobRow, 4> = "jobs",
+        pub(super) rows: Table<JobId, JobRow, 4> = "jobs" => by_job,
         /// Jobs of all kinds, by the log index of their submission.
         pub(super) order: Table<(u64, JobId), ()> = "job_order",
-        pub(super) rounds: Table<(JobId, u32), RoundRow, 8> = "rounds",
-        pub(super) tasks: Table<(JobId, u32, u32), TaskRow, 64> = "tasks",
+        /// The jobs of all kinds that are open or whose results are not released, by owner and submission.
+        open: Table<(AccountId, u64, JobId), (), 64> = "open_jobs",
+        pub(super) rounds: Table<(JobId, u32), RoundRow, 8> = "rounds" => by_job,
+        pub(super) tasks: Table<(JobId, u32, u32), TaskRow, 64> = "tasks" => by_job,
         /// The metrics of each checkpoint of a language model. `marks` has the public marks of each
         /// segment's trace.
-        pub(super) readings: Table<(JobId, u32), CheckpointReading, 64> = "readings",
-        pub(super) marks: Table<(JobId, u32, u32), Vec<u64>, 64> = "marks",
+        pub(super) readings: Table<(JobId, u32), CheckpointReading, 64> = "readings" => by_job,
+        pub(super) marks: Table<(JobId, u32, u32), Vec<u64>, 64> = "marks" => by_job,
         /// One machine that plays and has reported each model of a training in rounds. It answers for
         /// the model if the buyer challenges it.
-        pub(super) reducers: Table<(JobId, u32), MachineId, 64> = "reducers",
+        pub(super) reducers: Table<(JobId, u32), MachineId, 64> = "reducers" => by_job,
         /// The jobs that have ended before their last round.
-        pub(super) cuts: Table<JobId, CutRow, 16> = "job_cuts",
+        pub(super) cuts: Table<JobId, CutRow, 16> = "job_cuts" => by_job,
         /// The trainings in rounds that have been rolled back.
-        pub(super) rollbacks: Table<JobId, RollbackRow, 16> = "job_rollbacks",
+        pub(super) rollbacks: Table<JobId, RollbackRow, 16> = "job_rollbacks" => by_job,
     }
 }
 
@@ -156,7 +159,42 @@ impl Jobs {
     }
 
     /// Records that a job of any kind was submitted in the log entry at `index`.
-    pub(crate) fn record_submission(&mut self, index: u64, job: JobId) {
+    pub(crate) fn record_submission(&mut self, owner: AccountId, index: u64, job: JobId) {
         self.order.insert((index, job), ());
+        self.open.insert((owner, index, job), ());
+    }
+
+    /// Removes a job from the index of its owner's open jobs.
+    pub(crate) fn unlist(&mut self, owner: AccountId, index: u64, job: JobId) {
+        self.open.remove(&(owner, index, job));
+    }
+
+    /// Removes a job that retires from the order of submissions.
+    pub(crate) fn forget_submission(&mut self, owner: AccountId, index: u64, job: JobId) {
+        self.unlist(owner, index, job);
+        self.order.remove(&(index, job));
+    }
+
+    /// Returns the jobs of all kinds in a range of submissions, each with its log index.
+    pub(crate) fn submissions(
+        &self,
+        range: impl RangeBounds<(u64, JobId)>,
+    ) -> impl DoubleEndedIterator<Item = (u64, JobId)> {
+        self.order.range(range).map(|(key, ())| *key)
+    }
+
+    /// Returns an account's open jobs up to a submission, each with its log index.
+    pub(crate) fn listed(
+        &self,
+        owner: AccountId,
+        (index, job): (u64, JobId),
+    ) -> impl DoubleEndedIterator<Item = (u64, JobId)> {
+        let range = (owner, 0, JobId([0; 20]))..=(owner, index, job);
+        self.open.range(range).map(|((_, index, job), ())| (*index, *job))
+    }
+
+    /// Returns the open jobs of all accounts.
+    pub(crate) fn all_listed(&self) -> impl Iterator<Item = JobId> {
+        self.open.iter().map(|((.., job), ())| *job)
     }
 }

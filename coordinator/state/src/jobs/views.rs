@@ -1,5 +1,6 @@
 //! Read-only views of training jobs, and their invariants.
 
+use crate::ids::AccountId;
 use crate::{
     ids::JobId,
     rows::{
@@ -10,11 +11,33 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::reading::CheckpointReading;
+use std::ops::RangeInclusive;
 
 impl State {
     /// Returns the ids of all jobs, including array jobs, newest first.
     pub fn newest_job_ids(&self) -> impl Iterator<Item = JobId> {
         self.jobs.order.iter().rev().map(|((_, id), ())| *id)
+    }
+
+    /// Returns the jobs in the state that were submitted up to the log entry `index`, newest first and
+    /// each with its log index. With `open_of`, these are only the jobs of that account that are open
+    /// or whose results are not released.
+    pub fn submitted_jobs(
+        &self,
+        index: u64,
+        open_of: Option<AccountId>,
+    ) -> Box<dyn Iterator<Item = (u64, JobId)> + '_> {
+        let last = (index, JobId([0xff; 20]));
+        match open_of {
+            Some(owner) => Box::new(self.jobs.listed(owner, last).rev()),
+            None => Box::new(self.jobs.submissions(..=last).rev()),
+        }
+    }
+
+    /// Returns the jobs in the state whose ids are in a range, including recalled ones.
+    pub fn job_ids_in(&self, ids: RangeInclusive<JobId>) -> impl Iterator<Item = JobId> {
+        let arrays = self.arrays.rows().range(ids.clone()).map(|(id, _)| *id);
+        arrays.chain(self.jobs.rows.range(ids).map(|(id, _)| *id))
     }
 
     /// Returns all training jobs, newest first.

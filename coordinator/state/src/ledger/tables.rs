@@ -12,7 +12,7 @@ use crate::{
 subsystem! {
     /// The ledger's data other than balances, which are stored in the accounts.
     Ledger {
-        pub(super) job_holds: Table<JobId, HoldRow> = "holds",
+        pub(super) job_holds: Table<JobId, HoldRow> = "holds" => by_job,
         pub(super) faucet: Table<AccountId, FaucetRow> = "faucet",
         /// Open two-phase transfers.
         pub(super) held_transfers: Keyed<HeldTransfer> = "held_transfers",

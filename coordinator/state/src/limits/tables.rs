@@ -28,6 +28,10 @@ impl Usage {
         };
     }
 
+    pub(crate) fn has_custom(&self, account: AccountId) -> bool {
+        self.own.contains(&account)
+    }
+
     /// Returns whether every token bucket has an expiry entry.
     pub(crate) const fn all_buckets_expire(&self) -> bool {
         self.rates.len() == self.rate_expiry.len()

@@ -2,6 +2,7 @@
 
 use super::{index_sync, terms};
 use crate::{
+    budgets,
     command::market::{AmendOffer, MakeOffer, WithdrawOffer},
     context::Context,
     ids::{AccountId, JobId, MachineId, OfferId, OrderId},
@@ -9,7 +10,9 @@ use crate::{
     money::InMai,
     outcome::{Outcome, Refusal},
     pools::departure,
+    records::queue,
     registry::RowPosition,
+    rows::records::Retiree,
     rows::{
         market::{
             DURATION_S_MAX, FreshOrder, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow,
@@ -59,7 +62,9 @@ pub(crate) fn make_offer(
     if index_sync::offers_of(state, cmd.machine).count() >= OFFERS_PER_MACHINE_MAX {
         return Refusal::TooManyOffers.into();
     }
-    if let Err(refusal) = limits::check_open(state, owner, 1) {
+    if let Err(refusal) = limits::check_open(state, owner, 1)
+        .and_then(|()| budgets::check(state, ctx.now_ms, owner, budgets::OFFER_BYTES))
+    {
         return refusal.into();
     }
     let id = OfferId(ctx.new_id("offer"));
@@ -96,6 +101,7 @@ pub(crate) fn make_offer(
     let place = state.market.offers.insert(row);
     state.market.machine_offers.insert((cmd.machine, id), place);
     limits::opened(state, owner);
+    budgets::charge(state, ctx.now_ms, owner, budgets::OFFER_BYTES);
     stakes::offered(state, ctx, owner, cmd.machine);
     index_sync::offer_changed(state, ctx, id, true);
     Outcome::created(id)
@@ -315,6 +321,8 @@ fn close_offer(state: &mut State, ctx: &mut Context, offer: OfferId, status: Off
     state.market.machine_offers.remove(&(machine, offer));
     state.timers.cancel(due, Timer::Offer(offer));
     limits::closed(state, owner);
+    budgets::release(state, owner, budgets::OFFER_BYTES);
+    queue::ended(state, ctx.now_ms, Retiree::Offer(offer));
     stakes::withdrawn(state, ctx, machine);
     index_sync::offer_changed(state, ctx, offer, false);
     ctx.event(

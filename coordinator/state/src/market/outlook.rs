@@ -320,6 +320,7 @@ impl State {
                 Some(job) => self
                     .jobs
                     .get(&job)
+                    .filter(|_| !self.is_recalled(job))
                     .and_then(|row| row.member(trade.machine))
                     .map(|member| member.paid()),
                 None => {
@@ -333,6 +334,10 @@ impl State {
             };
             let sum = earned.entry(trade.machine).or_default();
             *sum = sum.checked_add(paid.unwrap_or_default()).unwrap_or(Money::MAX);
+        }
+        for ((_, of), paid) in self.market.retired_pay.range((since_ms, MachineId([0; 20]))..) {
+            let sum = earned.entry(*of).or_default();
+            *sum = sum.checked_add(*paid).unwrap_or(Money::MAX);
         }
         let mut daily = Vec::new();
         for row in self.machines().filter(|row| row.id != machine && row.owner != owner) {

@@ -1,7 +1,8 @@
 //! The tables of computing pools. Lookups on frequent paths return at once if a table is empty.
 
 use crate::{
-    ids::{AccountId, MachineId},
+    ids::{AccountId, AgreementId, JobId, MachineId},
+    job_rows::RetiredRows,
     part::subsystem,
     rows::{
         agreements::Earning,
@@ -24,9 +25,11 @@ subsystem! {
         /// The members, indexed by operator.
         pub(super) by_pool: Table<(AccountId, MachineId), (), 64> = "pool_machines",
         pub(super) affiliations: Affiliations = "pool_affiliations",
-        /// The terms that applied when a member was hired. Like the agreements and jobs
-        /// themselves, these rows are never removed.
+        /// The terms that applied when a member was hired. They retire with their agreement or job.
         pub(super) sales: Table<(MachineId, Earning), PoolTerms, 64> = "pool_sales",
+        /// The sales to training jobs, indexed by job. A job's own rows do not name all these
+        /// machines, because it forgets a verifier that it has replaced.
+        hires: Table<(JobId, MachineId), (), 64> = "pool_hires",
     }
 }
 
@@ -69,7 +72,43 @@ impl Pools {
             && self.sale(machine, work).is_none()
         {
             self.sales.insert((machine, work), PoolTerms { operator, fee_bp });
+            if let Earning::Job(job) = work {
+                self.hires.insert((job, machine), ());
+            }
         }
+    }
+
+    /// Moves the terms on which a machine was rented under an agreement into a record.
+    pub(crate) fn take_sale(&mut self, machine: MachineId, id: AgreementId, out: &mut RetiredRows) {
+        let key = (machine, Earning::Agreement(id));
+        out.one("pool_sales", self.sales.remove(&key).map(|terms| (key, terms)));
+    }
+
+    /// Moves the terms on which members were hired for a training job into a record.
+    pub(crate) fn take_hires(&mut self, job: JobId, out: &mut RetiredRows) {
+        let all = self.hires.range((job, MachineId([0; 20]))..=(job, MachineId([0xff; 20])));
+        let machines: Vec<MachineId> = all.map(|((_, machine), ())| *machine).collect();
+        let take = |machine| {
+            self.hires.remove(&(job, machine));
+            let key = (machine, Earning::Job(job));
+            Some((key, self.sales.remove(&key)?))
+        };
+        out.many("pool_sales", machines.into_iter().filter_map(take));
+    }
+
+    /// Builds the index of the sales to training jobs, which the previous rules did not have.
+    pub(crate) fn index_hires(&mut self) {
+        for ((machine, work), _) in self.sales.iter() {
+            if let Earning::Job(job) = work {
+                self.hires.insert((*job, *machine), ());
+            }
+        }
+    }
+
+    /// Returns the agreement or job of every sale and of every entry in the index of sales.
+    pub(crate) fn sold_work(&self) -> impl Iterator<Item = Earning> {
+        let indexed = self.hires.iter().map(|((job, _), ())| Earning::Job(*job));
+        self.sales.iter().map(|((_, work), _)| *work).chain(indexed)
     }
 
     /// Adds a payment to the totals of a pool, and of the machine if it is still a member.

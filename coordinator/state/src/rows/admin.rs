@@ -5,6 +5,7 @@ use super::{
     blocks::BlockPolicy,
     ledger::MonetaryOperation,
 };
+use super::{budgets::Budgets, records::RetirementPolicy};
 use crate::{
     command::drilling::PublishCampaign,
     genesis::Genesis,
@@ -162,4 +163,8 @@ pub enum Action {
         /// The `host:port` of the new coordinator's web server.
         web: String,
     },
+    /// Action 130 sets when closed jobs leave the state.
+    SetRetirement(RetirementPolicy),
+    /// Action 131 sets the limits on the size of the state and on the growth of the log.
+    SetBudgets(Budgets),
 }

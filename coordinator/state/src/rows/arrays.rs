@@ -362,7 +362,7 @@ pub struct ArrayLease {
 }
 
 impl ArrayLease {
-    /// Returns the fencing token of this lease's speculative copy, if it has one.
+    /// Returns the fencing token of this lease's oldest speculative copy, if it has any.
     pub const fn copy(&self) -> Option<u32> {
         match self.twin {
             Some(SpeculativeTwin::Copy(copy)) => Some(copy),

@@ -1,5 +1,6 @@
 //! Stored rows that depend on time: timers, beacon rounds, epochs and their rewards.
 
+use super::records::Retiree;
 use crate::{
     ids::{
         AccountId, AgreementId, DisputeId, Hash, JobId, MachineId, NodeId, OfferId, OrderId,
@@ -83,6 +84,8 @@ pub(crate) enum Timer {
     /// The final deadline of a game that was lost by silence, or its window for new challenges, has
     /// passed.
     Escrow(DisputeId),
+    /// Something that had to stay in the state is examined again. It ended at this ledger time, in ms.
+    Retire(Retiree, u64),
 }
 
 impl Timer {
@@ -94,7 +97,7 @@ impl Timer {
             | Timer::Stake(_)
             | Timer::Loan(_)
             | Timer::Promotion(_) => 1,
-            Timer::Order(_) | Timer::Agreement(_) => 4,
+            Timer::Order(_) | Timer::Agreement(_) | Timer::Retire(..) => 4,
             Timer::Power(_) | Timer::Weight(_) | Timer::Affiliation(_) => 16,
             Timer::Drill { .. }
             | Timer::Reveal(_)

@@ -2,10 +2,12 @@
 
 use super::{FIRST, NEWEST};
 use crate::{
+    budgets::recount,
     decode,
     disputes::escrow,
     ids::{Hash, JobId},
     money::Money,
+    records::queue,
     rows::time::Beacon,
     state::State,
 };
@@ -42,6 +44,8 @@ impl State {
     pub fn begin_rules(&mut self, index: u64) {
         self.head.switch_rules(NEWEST, index);
         escrow::adopt_earlier_games(self);
+        queue::adopt(self);
+        recount::adopt(self);
     }
 
     /// Makes votes decide all disagreements in the jobs that are open. The module of rules version

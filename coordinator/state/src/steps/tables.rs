@@ -16,17 +16,17 @@ pub(super) type CheckKey = (JobId, u32, u32);
 subsystem! {
     /// The rows that step-synchronous jobs have in addition to those of any training job.
     Steps {
-        pub(super) rows: Table<JobId, StepRow, 4> = "step_jobs",
+        pub(super) rows: Table<JobId, StepRow, 4> = "step_jobs" => by_job,
         /// The members' reports of the last verified checkpoint and of later ones. Once a
         /// checkpoint is agreed, only the reports that match it remain.
-        pub(super) votes: Table<VoteKey, CheckpointVote, 8> = "step_votes",
-        pub(super) agreed: Table<(JobId, u32), AgreedCheckpoint, 64> = "step_checkpoints",
-        pub(super) checks: Table<CheckKey, ShareCheck, 32> = "step_checks",
+        pub(super) votes: Table<VoteKey, CheckpointVote, 8> = "step_votes" => by_job,
+        pub(super) agreed: Table<(JobId, u32), AgreedCheckpoint, 64> = "step_checkpoints" => by_job,
+        pub(super) checks: Table<CheckKey, ShareCheck, 32> = "step_checks" => by_job,
         /// The hashes of records that an aggregator has signed, for checkpoints that are not agreed.
-        pub(super) signed: Table<(JobId, u32, Hash), (), 64> = "signed_records",
-        pub(super) rechecks: Table<CheckKey, Recheck, 64> = "rechecks",
+        pub(super) signed: Table<(JobId, u32, Hash), (), 64> = "signed_records" => by_job,
+        pub(super) rechecks: Table<CheckKey, Recheck, 64> = "rechecks" => by_job,
         /// The verifiers whose results did not open a check's commitment, each with the hash of its leaves.
-        pub(super) objections: Table<CheckKey, Vec<(MachineId, Hash)>, 64> = "objections",
+        pub(super) objections: Table<CheckKey, Vec<(MachineId, Hash)>, 64> = "objections" => by_job,
     }
 }
 

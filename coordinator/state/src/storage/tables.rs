@@ -2,6 +2,7 @@
 
 use crate::{
     ids::{AccountId, Hash, JobId, VolumeId},
+    job_rows::RetiredRows,
     money::Money,
     part::subsystem,
     rows::storage::{Deletion, StorageBill, VolumeRow, VolumeUse},
@@ -14,12 +15,12 @@ subsystem! {
     Storage {
         pub(super) volumes: Table<VolumeId, VolumeRow, 16> = "volumes",
         pub(super) names: Table<(AccountId, String), VolumeId, 64> = "volume_names",
-        pub(super) mounts: Table<JobId, Vec<VolumeUse>, 64> = "mounts",
+        pub(super) mounts: Table<JobId, Vec<VolumeUse>, 64> = "mounts" => by_job,
         /// The jobs that may still use each volume, and whether they write to it. The next job
         /// that mounts the volume removes those that have ended.
         pub(super) users: Table<(VolumeId, JobId), bool, 64> = "volume_users",
         /// The volumes that a job may have changed since their last save.
-        pub(super) dirty: Table<(JobId, VolumeId), (), 64> = "dirty_volumes",
+        pub(super) dirty: Table<(JobId, VolumeId), (), 64> = "dirty_volumes" => by_job,
         /// The deleted jobs and volumes, by id.
         pub(super) deletions: Table<[u8; 20], Deletion, 64> = "deletions",
         /// The artifact with the renewed signatures of each vault's bucket URLs.
@@ -31,5 +32,38 @@ subsystem! {
         pub(super) bills: Table<AccountId, StorageBill, 16> = "storage_bills",
         /// The keys of the encrypted volumes.
         pub(super) keys: Table<VolumeId, crate::rows::encryption::KeyGrant, 16> = "volume_keys",
+    }
+}
+
+impl Storage {
+    /// Moves the deletion of a job or a volume into a record, if there is one.
+    pub(crate) fn take_deletion(&mut self, id: [u8; 20], out: &mut RetiredRows) {
+        out.one("deletions", self.deletions.remove(&id).map(|deletion| (id, deletion)));
+    }
+
+    /// Returns the deleted volumes with the times of their deletion, in ms.
+    pub(crate) fn deleted(&self, is_volume: impl Fn([u8; 20]) -> bool) -> Vec<(VolumeId, u64)> {
+        let volumes = self.deletions.iter().filter(|(id, _)| is_volume(**id));
+        volumes.map(|(id, deletion)| (VolumeId(*id), deletion.at_ms)).collect()
+    }
+
+    /// Copies the signatures of a vault's bucket URLs into a record.
+    pub(crate) fn copy_urls(&self, owner: AccountId, vault: Vault, out: &mut RetiredRows) {
+        out.one("bucket_urls", self.urls.get(&(owner, vault)).map(|hash| ((owner, vault), hash)));
+    }
+
+    pub(crate) fn forget_urls(&mut self, owner: AccountId, vault: Vault) {
+        self.urls.remove(&(owner, vault));
+    }
+
+    /// Removes a job that retires from the users of its volumes.
+    pub(crate) fn forget_user(&mut self, job: JobId) {
+        for mount in self.mounts.get(&job).into_iter().flatten() {
+            self.users.remove(&(mount.volume, job));
+        }
+    }
+
+    pub(crate) fn recorded_users(&self) -> impl Iterator<Item = JobId> {
+        self.users.iter().map(|((_, job), _)| *job)
     }
 }

@@ -7,11 +7,14 @@
 use super::Roles;
 use crate::rows::encryption::KeyGrant;
 use crate::{
+    budgets,
     command::{arrays::SubmitArray, storage::CommitVolume},
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId, VolumeId},
     invariants::ensure,
     outcome::{Detail, Outcome, Refusal},
+    records::queue,
+    rows::records::Retiree,
     rows::storage::{Deletion, VolumeRow, VolumeUse},
     state::State,
 };
@@ -183,6 +186,8 @@ pub(super) fn delete(
     state.storage.volumes.remove(&id);
     state.storage.keys.remove(&id);
     state.storage.deletions.insert(id.0, Deletion { owner, at_ms: ctx.now_ms });
+    budgets::release(state, owner, budgets::VOLUME_BYTES);
+    queue::ended(state, ctx.now_ms, Retiree::Volume(id));
     Ok(())
 }
 

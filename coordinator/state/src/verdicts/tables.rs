@@ -10,11 +10,11 @@ use crate::{
 subsystem! {
     /// The replays of the training segments that were selected for verification.
     Verdicts {
-        pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays",
+        pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays" => by_job,
         /// The objection of each replay's dissenter.
-        pub(super) dissents: Table<(JobId, u64), Dissent, 64> = "dissents",
+        pub(super) dissents: Table<(JobId, u64), Dissent, 64> = "dissents" => by_job,
         /// The replays that a conviction has caused, and that are not in their job's sample.
-        pub(super) suspects: Table<(JobId, u64), (), 64> = "suspect_segments",
+        pub(super) suspects: Table<(JobId, u64), (), 64> = "suspect_segments" => by_job,
     }
 }
 

@@ -24,6 +24,8 @@
 //! answer m1                                       # honestly does the machine's assignments once
 //! answer_rows m1                                  # passes one row challenge
 //! see account alice balance=95MAI held=0
+//! see where j=records o1=state                    # where jobs, offers and agreements are
+//! proof p job=j                                   # saves a `Recall` for `recall proof=p`
 //! events offer.made                               # kinds of the last entry's events, in order
 //! ```
 
@@ -36,6 +38,7 @@ mod commands;
 pub mod disputes;
 mod market;
 mod pools;
+mod records;
 mod reruns;
 pub mod steps;
 mod storage;
@@ -54,12 +57,19 @@ const WAIT_STEP_MS: u64 = 30_000;
 
 /// Runs a scenario, and panics with the line number at the first unexpected result.
 pub fn run(name: &str, text: &str) {
-    play(name, text).finish();
+    play(name, text, |_| {}).finish();
+}
+
+/// Runs a scenario in which everything retires at once, and returns the number of its records.
+pub fn run_retiring(name: &str, text: &str) -> usize {
+    let world = play(name, text, World::retire_at_once);
+    world.finish();
+    world.records.all.len()
 }
 
 /// Runs a test scenario and returns the resulting test harness, which holds the state.
 pub fn world_of(text: &str) -> World {
-    play("", text)
+    play("", text, |_| {})
 }
 
 /// Runs further scenario lines in an existing test harness.
@@ -67,7 +77,8 @@ pub fn run_lines(world: &mut World, text: &str) {
     text.lines().for_each(|line| step(world, line.trim(), line));
 }
 
-fn play(name: &str, text: &str) -> World {
+/// Runs a scenario's lines after `prepare` has changed the new world.
+fn play(name: &str, text: &str, prepare: fn(&mut World)) -> World {
     let mut founding = TestGenesis::default();
     let mut world: Option<World> = None;
     for (number, line) in text.lines().enumerate() {
@@ -81,7 +92,12 @@ fn play(name: &str, text: &str) -> World {
             founding = genesis(&Args::new(rest, &place));
             continue;
         }
-        step(world.get_or_insert_with(|| World::new(&founding)), line, &place);
+        let create = || {
+            let mut world = World::new(&founding);
+            prepare(&mut world);
+            world
+        };
+        step(world.get_or_insert_with(create), line, &place);
     }
     world.expect("a scenario does something")
 }
@@ -94,7 +110,7 @@ pub struct Log {
 
 /// Runs a scenario and returns its log.
 pub fn log_of(name: &str, text: &str) -> Log {
-    let world = play(name, text);
+    let world = play(name, text, |_| {});
     Log { founding: world.genesis, entries: world.log }
 }
 
@@ -188,8 +204,12 @@ fn step(world: &mut World, line: &str, place: &str) {
         world.tick();
     } else if let Some(count) = line.strip_prefix("beats ") {
         (0..count.parse().unwrap()).for_each(|_| world.beat());
+    } else if let Some(rest) = line.strip_prefix("proof ") {
+        records::save_proof(world, rest, place);
+    } else if let Some(rest) = line.strip_prefix("see where ") {
+        records::see_places(world, rest, place);
     } else if let Some(rest) = line.strip_prefix("see ") {
-        assertions::see(world, rest, place);
+        world.with_records(|world| assertions::see(world, rest, place));
     } else if let Some(kinds) = line.strip_prefix("events") {
         let seen: Vec<&str> = world.last.events.iter().map(|event| event.kind).collect();
         assert_eq!(seen, kinds.split_whitespace().collect::<Vec<_>>(), "{place}");
@@ -359,16 +379,23 @@ fn run_command_line(world: &mut World, line: &str, place: &str) {
         ),
         None => (who.trim(), EnvelopeOptions::default()),
     };
-    let kinds = commands
-        .split(" ; ")
-        .map(|command| command_of(world, signer, command.trim(), place))
-        .collect();
+    let kinds = world.with_records(|world| {
+        commands
+            .split(" ; ")
+            .map(|command| command_of(world, signer, command.trim(), place))
+            .collect()
+    });
     let result = world.submit_with_options(signer, kinds, &options);
     let wanted: Vec<&str> = wanted.split(" ; ").map(str::trim).collect();
     let names: Vec<&str> = result.outcomes.iter().map(|outcome| outcome.to_parts().1).collect();
     let outcomes: Vec<&str> =
         wanted.iter().map(|want| want.split(" as ").next().unwrap().trim()).collect();
-    assert_eq!(names, outcomes, "{place}: {:?}", result.outcomes);
+    // No command recalls an offer or an agreement, so one that has retired is unknown.
+    let retired = [("offer_closed", "unknown_offer"), ("agreement_closed", "unknown_agreement")];
+    let is_expected =
+        |pair: (&str, &str)| pair.0 == pair.1 || world.retires_at_once && retired.contains(&pair);
+    let are_expected = outcomes.iter().copied().zip(names.iter().copied()).all(is_expected);
+    assert!(are_expected && names.len() == outcomes.len(), "{place}: {:?}", result.outcomes);
     for (want, outcome) in wanted.iter().zip(result.outcomes.iter()) {
         match outcome {
             Outcome::Refused(refusal) => {

@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod language;
+pub mod records;
 
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{beacon, sha256, vrf};
@@ -13,6 +14,7 @@ use matrixai_state::{
     snapshot,
 };
 use prost::Message;
+use records::RecordStore;
 use std::collections::BTreeMap;
 
 /// The ledger time at which every test starts.
@@ -166,6 +168,12 @@ pub struct World {
     scribe: BlockHasher,
     /// The log hash, state root and secret computed for each block.
     pub findings: BTreeMap<u64, BlockFindings>,
+    pub records: RecordStore,
+    /// The `Recall` commands that a scenario has saved, by name.
+    pub proofs: BTreeMap<String, v1::Recall>,
+    /// Whether everything retires at once, and a `Recall` precedes each submitted envelope that names a
+    /// retired job.
+    pub retires_at_once: bool,
 }
 
 impl World {
@@ -183,6 +191,9 @@ impl World {
         Self {
             scribe: BlockHasher::after(&state),
             findings: BTreeMap::new(),
+            records: RecordStore::default(),
+            proofs: BTreeMap::new(),
+            retires_at_once: false,
             state,
             twin,
             #[cfg(feature = "measure")]
@@ -211,6 +222,8 @@ impl World {
             last: self.last.clone(),
             scribe: BlockHasher::after(&self.state),
             findings: self.findings.clone(),
+            records: self.records.clone(),
+            proofs: self.proofs.clone(),
             ..*self
         }
     }
@@ -285,6 +298,7 @@ impl World {
         if self.twin.orders().next().is_some() {
             self.twin = self.twin.clone();
         }
+        let before = self.state.clone();
         let applied = self.state.apply(index, &entry);
         assert_eq!(applied, self.twin.apply(index, &entry), "two replicas differ");
         #[cfg(feature = "measure")]
@@ -296,6 +310,7 @@ impl World {
         if let Err(broken) = self.state.check_invariants() {
             panic!("entry {index}: {broken}");
         }
+        self.records.observe((&before, &self.state), &entry, &applied);
         self.moved +=
             applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
@@ -321,8 +336,80 @@ impl World {
             let (leader, beat) = self.next_beat();
             self.envelope(&leader, vec![beat], &EnvelopeOptions::default())
         });
+        let recalls = self.recalls_for(&commands);
         let envelope = self.envelope(signer, commands, options);
-        self.apply(beat.into_iter().chain([envelope]).collect()).results.last().unwrap().clone()
+        let envelopes = beat.into_iter().chain(recalls).chain([envelope]).collect();
+        self.apply(envelopes).results.last().unwrap().clone()
+    }
+
+    /// Makes everything retire as soon as it can.
+    pub fn retire_at_once(&mut self) {
+        language::run_lines(self, "admin: propose do=retirement after=0 => done");
+        assert_eq!(self.state.retirement_policy().after_s, 0, "one administrator sets the policy");
+        self.retires_at_once = true;
+    }
+
+    /// Returns the envelope that recalls the jobs which these commands name, if everything retires at
+    /// once and they name any.
+    pub fn recalls_for(&mut self, commands: &[Kind]) -> Option<Vec<u8>> {
+        if !self.retires_at_once {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        commands.iter().for_each(|command| command.encode(&mut bytes));
+        let is_named = |job: &JobId| bytes.windows(20).any(|window| window == job.0);
+        // A closed job retires before the commands of the next entry, so that entry must come first.
+        let is_closed = |job: &JobId| self.state.closed_ms(*job).is_some();
+        if self.state.newest_job_ids().filter(is_closed).any(|job| is_named(&job)) {
+            self.tick();
+        }
+        let recall = |job: JobId| self.records.recall(&self.state, job, &self.records.of(job.0));
+        let recalls: Vec<Kind> =
+            self.records.jobs().filter(is_named).map(recall).map(Kind::Recall).collect();
+        let voter = format!("n{}", self.state.voters().next().unwrap().id.0);
+        (!recalls.is_empty()).then(|| self.envelope(&voter, recalls, &EnvelopeOptions::default()))
+    }
+
+    /// Returns a copy of the state with the rows of all records, as the coordinators' queries see it.
+    pub fn view(&self) -> State {
+        self.records.restored(&self.state)
+    }
+
+    /// Calls a function that reads the state, while that has the rows of all records.
+    pub fn with_records<T>(&mut self, read: impl FnOnce(&Self) -> T) -> T {
+        if self.records.all.is_empty() {
+            return read(self);
+        }
+        let view = self.view();
+        let state = std::mem::replace(&mut self.state, view);
+        let result = read(self);
+        self.state = state;
+        result
+    }
+
+    /// Replaces all replicas with the conversion of a snapshot that has only the parts of the previous
+    /// rules, and switches to this build's rules. [`Self::finish`] cannot replay that.
+    pub fn convert(&mut self) {
+        const FORMER_PARTS: u8 = 172;
+        let (mut bytes, pages) = records::split_snapshot(&self.state);
+        let version = bytes.iter().position(|byte| *byte == 0).unwrap() - 1;
+        bytes[version] -= 1;
+        for (number, page) in pages.into_iter().filter(|(number, _)| *number < FORMER_PARTS) {
+            bytes.push(number);
+            bytes.extend((page.len() as u32).to_le_bytes());
+            bytes.extend(page);
+        }
+        let mut loader = snapshot::Loader::of_former();
+        loader.push(&bytes).unwrap();
+        self.state = loader.finish().unwrap();
+        self.twin = self.state.clone();
+        #[cfg(feature = "measure")]
+        {
+            self.naive = self.state.clone();
+            matrixai_state::measure::by_definition(&mut self.naive);
+        }
+        self.begin_rules();
+        self.state.check_invariants().unwrap();
     }
 
     /// Submits one command and returns its outcome.
@@ -382,8 +469,8 @@ impl World {
         (format!("n{}", nodes[0]), self.beat_of(&nodes))
     }
 
-    /// Runs the final checks of every scenario: the replicas agree, and both a snapshot and a
-    /// replay reproduce the state.
+    /// Runs the final checks of every scenario: the replicas agree, both a snapshot and a replay
+    /// reproduce the state, and whatever has ended will retire without leaving a trace.
     pub fn finish(&self) {
         assert_eq!(self.state.part_hashes(), self.twin.part_hashes(), "two replicas differ");
         #[cfg(feature = "measure")]
@@ -413,6 +500,7 @@ impl World {
         let mut original = self.state.clone();
         assert_eq!(applied, original.apply(self.state.index() + 1, &next.encode_to_vec()));
         assert_eq!(restored.root(), original.root());
+        self.records.clone().drain(self.state.clone());
     }
 }
 

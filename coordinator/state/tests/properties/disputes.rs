@@ -1,7 +1,7 @@
 //! The properties of random command sequences among machines that play in disputes. The findings are
 //! random too, so only the invariants and the conservation of money can be checked.
 
-use super::{TestEvent, play, steps, submission, verification};
+use super::{TestEvent, play, retiring_if, steps, submission, verification};
 use crate::common::{World, language};
 use proptest::{collection::vec, prelude::*, sample::select};
 
@@ -75,12 +75,16 @@ proptest! {
     #[test]
     fn no_dispute_breaks_an_inference_job(
         events in vec(prop_oneof![6 => event(ANSWER_TEMPLATES), 1 => submission(&["bob"], BUYER_TEMPLATES)], 30..90),
+        retires in any::<bool>(),
     ) {
-        check(verification::inference_world(), &events);
+        check(retiring_if(retires, verification::inference_world()), &events);
     }
 
     #[test]
-    fn no_dispute_breaks_a_step_synchronous_job(events in vec(event(STEP_TEMPLATES), 30..90)) {
-        check(steps::training_world(), &events);
+    fn no_dispute_breaks_a_step_synchronous_job(
+        events in vec(event(STEP_TEMPLATES), 30..90),
+        retires in any::<bool>(),
+    ) {
+        check(retiring_if(retires, steps::training_world()), &events);
     }
 }

@@ -1,6 +1,6 @@
 //! The properties of random command sequences in a verified program whose machine `m1` lies.
 
-use super::{TestEvent, play, submission};
+use super::{TestEvent, play, retiring_if, submission};
 use crate::reruns::{running, work};
 use matrixai_state::{arrays::CheckVerdict, ids::AgreementId};
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -36,21 +36,23 @@ proptest! {
     fn a_liar_frames_nobody_and_unpaid_results_stay_hidden(
         kind in select(&["", "model=wasm"][..]),
         rounds in vec(vec(event(), 1..6), 4..12),
+        retires in any::<bool>(),
     ) {
-        let mut world = running(&format!("{kind} verify=300000 tasks=200"));
+        let mut world = retiring_if(retires, running(&format!("{kind} verify=300000 tasks=200")));
         let (job, liar) = (world.job("j"), world.machine("m1"));
         let mut was_readable = false;
         for events in rounds {
             play(&mut world, &events);
             work(&mut world, &["m2", "m3"], |task| task % 2 == 1);
-            was_readable |= !world.state.withholds(job, liar);
+            was_readable |= !world.view().withholds(job, liar);
         }
+        let state = world.view();
         let lost_pay = |name| {
-            let rental = world.state.agreement(AgreementId(world.named(name))).unwrap();
+            let rental = state.agreement(AgreementId(world.named(name))).unwrap();
             !rental.returned.is_zero() || rental.closed.is_some_and(|of| of.as_str() == "proof_rejected")
         };
         prop_assert!(!(lost_pay("rm2") || lost_pay("rm3") || lost_pay("rm1") && was_readable));
-        for check in world.state.answer_checks(job) {
+        for check in state.answer_checks(job) {
             let is_false = check.prover() == liar && check.task % 2 == 1;
             prop_assert!(!is_false || check.verdict != Some(CheckVerdict::Equal));
         }

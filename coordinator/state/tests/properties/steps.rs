@@ -1,6 +1,6 @@
 //! The properties of random command sequences, starting from a running step-synchronous job.
 
-use super::{TestEvent, event, play, populated_world, submission};
+use super::{TestEvent, event, play, populated_world, retiring_if, submission};
 use crate::common::{World, language};
 use matrixai_state::{Outcome, jobs::JobState};
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -81,7 +81,10 @@ proptest! {
     })]
 
     #[test]
-    fn no_report_breaks_a_step_synchronous_job(events in vec(training_event(), 20..100)) {
-        play(&mut training_world(), &events);
+    fn no_report_breaks_a_step_synchronous_job(
+        events in vec(training_event(), 20..100),
+        retires in any::<bool>(),
+    ) {
+        play(&mut retiring_if(retires, training_world()), &events);
     }
 }

@@ -1,7 +1,7 @@
 //! The properties of random command sequences, starting from running inference jobs. Only `m3` is
 //! dishonest, so no other machine may be convicted and no sampled forgery may be confirmed.
 
-use super::{TestEvent, play, submission};
+use super::{TestEvent, play, retiring_if, submission};
 use crate::{
     common::{World, language},
     verification::{MACHINES, market},
@@ -85,8 +85,9 @@ proptest! {
     #[test]
     fn one_dishonest_machine_neither_frames_others_nor_stalls_a_job(
         events in vec(inference_event(), 20..80),
+        retires in any::<bool>(),
     ) {
-        let mut world = inference_world();
+        let mut world = retiring_if(retires, inference_world());
         play(&mut world, &events);
         // The honest machines finish the work, while the dishonest one stays silent.
         language::run_lines(&mut world, "n1: online machine=m1 ; online machine=m2 => done ; done");
@@ -94,7 +95,7 @@ proptest! {
             (0..10).for_each(|_| work(&mut world));
             world.now_ms += 1_800_000;
         }
-        let (state, batch, cheater) = (&world.state, world.job("batch"), world.machine("m3"));
+        let (state, batch, cheater) = (&world.view(), world.job("batch"), world.machine("m3"));
         let (row, leases) = (state.array(batch).unwrap(), state.array_leases(batch));
         prop_assert!(row.state.closed(), "{row:?} {:?}", leases.collect::<Vec<_>>());
         for job in [batch, world.job("served")] {

@@ -1,6 +1,6 @@
 //! The contents of a fake cluster, and its answers to the calls that planning and submission make.
 
-use super::{BUYER, FakeCluster, Machine, id, name, wire};
+use super::{BUYER, FakeCluster, Machine, history::History, id, name, wire};
 use matrixai_client::v1::{self, command::Kind};
 use matrixai_state::{
     market::{listing::PAGE_MAX, query::Query},
@@ -19,7 +19,7 @@ pub(crate) struct Market {
     machines: Vec<Machine>,
     /// The balance of each account, by its name.
     balances: BTreeMap<String, String>,
-    jobs: Vec<v1::Job>,
+    history: History,
     status: v1::GetStatusReply,
     policy: v1::GetPolicyReply,
     refusal: Option<v1::Outcome>,
@@ -40,7 +40,7 @@ impl Market {
         let market = Self {
             machines: machines.into_iter().collect(),
             balances: BTreeMap::new(),
-            jobs: Vec::new(),
+            history: History::default(),
             status,
             policy: v1::GetPolicyReply { fee_bp: 100, ..Default::default() },
             refusal: None,
@@ -59,7 +59,19 @@ impl Market {
 
     /// Adds a job, which is newer than those that were added before it.
     pub(crate) fn job(mut self, job: v1::Job) -> Self {
-        self.jobs.insert(0, job);
+        self.history.jobs.push(job);
+        self
+    }
+
+    /// Makes the coordinator one of a release whose job lists have no cursors and few filters.
+    pub(crate) fn without_records(mut self) -> Self {
+        self.history.is_older = true;
+        self.rules_version(6)
+    }
+
+    /// Makes the cluster one that has lost some of its old jobs.
+    pub(crate) fn with_lost_records(mut self) -> Self {
+        self.history.has_lost_records = true;
         self
     }
 
@@ -107,7 +119,8 @@ impl Market {
             "Accounts/GetAccount" => self.get_account(&decode(request))?.encode_to_vec(),
             "Market/SearchOffers" => self.search_offers(&decode(request))?.encode_to_vec(),
             "Market/ListMachines" => self.list_machines(&decode(request)).encode_to_vec(),
-            "Jobs/ListJobs" => self.list_jobs(&decode(request)).encode_to_vec(),
+            "Jobs/ListJobs" => self.history.list_jobs(decode(request)).encode_to_vec(),
+            "Cluster/FindId" => self.history.find_id(&decode(request))?.encode_to_vec(),
             "Jobs/PlanArrays" => self.plan_arrays(&decode(request)).encode_to_vec(),
             "Ledger/Submit" => self.submit(decode(request)).encode_to_vec(),
             "Storage/GetStorage" => v1::GetStorageReply::default().encode_to_vec(),
@@ -175,13 +188,6 @@ impl Market {
             machines = page(&machines, request.page, request.per_page).cloned().collect();
         }
         v1::ListMachinesReply { machines, total, online: total }
-    }
-
-    fn list_jobs(&self, request: &v1::ListJobsRequest) -> v1::ListJobsReply {
-        let mut owned =
-            self.jobs.iter().filter(|of| request.owner.is_empty() || of.owner == request.owner);
-        let jobs = owned.by_ref().take(request.limit as usize).cloned().collect();
-        v1::ListJobsReply { jobs, more: owned.next().is_some() }
     }
 
     /// Answers for a buyer without machines, because the fake has no scheduler.

@@ -98,6 +98,8 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "storage_price" => {
             Kind::SetStoragePrice(v1::SetStoragePrice { amount: args.money("amount", "0") })
         }
+        "retirement" => super::records::retirement(args),
+        "budgets" => super::records::budgets(args),
         "stake" => Kind::SetStake(v1::SetStake { amount: args.money("amount", "0") }),
         "blocks" => Kind::SetBlocks(v1::SetBlocks {
             block_bp: args.number("bp", 0) as u32,

@@ -143,6 +143,8 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
         "dispute" => fields = super::disputes::fields(world, name, place),
         "volume" => fields = super::storage::fields(world, name),
+        "record" => fields = super::records::fields(world, name, place),
+        "budgets" => fields = super::records::budget_fields(world),
         "pool" => fields = super::pools::fields(world, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
         "listing" => {

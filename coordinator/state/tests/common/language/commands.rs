@@ -224,6 +224,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             .or_else(|| super::disputes::command(world, signer, other, args))
             .or_else(|| pools::command(world, other, args))
             .or_else(|| super::storage::command(world, other, args))
+            .or_else(|| super::records::command(world, other, args))
             .or_else(|| super::catalog::command(world, other, args))
             .unwrap_or_else(|| market::command(world, other, args)),
     }

@@ -1,0 +1,182 @@
+//! Puts a `Recall` into the log before an envelope that names a job which has retired, or may do so
+//! before the envelope is applied. Clients know nothing of this.
+
+use super::{error::RecordError, reader::Reader};
+use crate::{findings, ingress::Rejection, shared::Shared};
+use matrixai_proto::{
+    envelope::PAYLOAD_BYTES_MAX,
+    v1::{self, RecordKind, command::Kind},
+};
+use matrixai_state::{
+    Refusal,
+    ids::{AccountId, JobId, Key},
+    records::{self, Content},
+};
+use prost::Message as _;
+use std::collections::BTreeSet;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+/// The number of envelopes whose jobs are recalled at once, and of those that may wait for that.
+const RUNNING_MAX: usize = 32;
+const WAITING_MAX: usize = 4_096;
+/// The number of attempts. One fails if a job retires between its lookup and its `Recall`.
+const ATTEMPTS_MAX: usize = 4;
+/// The size of the records that one envelope may recall, in bytes.
+const RECALLED_BYTES_MAX: usize = 64 << 20;
+/// The most commands in one envelope of recalls.
+const COMMANDS_MAX: usize = 1_024;
+
+/// Returns the jobs that a command of an account names, and whose rows it reads.
+pub(crate) fn named_jobs(kind: &Kind) -> Vec<JobId> {
+    let ids: Vec<&Vec<u8>> = match kind {
+        Kind::SubmitArray(array) => return sources(array),
+        Kind::PublishListing(listing) => vec![&listing.training],
+        Kind::CancelJob(v1::CancelJob { job })
+        | Kind::DeleteJob(v1::DeleteJob { job })
+        | Kind::HoldJob(v1::HoldJob { job, .. })
+        | Kind::AppendTasks(v1::AppendTasks { job, .. })
+        | Kind::ShareJob(v1::ShareJob { job, .. })
+        | Kind::RenewUrls(v1::RenewUrls { job, .. })
+        | Kind::GrantKeys(v1::GrantKeys { job, .. })
+        | Kind::ReserveTokens(v1::ReserveTokens { job, .. })
+        | Kind::SampleAnswer(v1::SampleAnswer { job, .. }) => vec![job],
+        Kind::OpenDispute(dispute) => vec![&dispute.job],
+        _ => Vec::new(),
+    };
+    job_ids(ids.into_iter())
+}
+
+/// Returns the jobs on which a new array job builds.
+pub(crate) fn sources(array: &v1::SubmitArray) -> Vec<JobId> {
+    let single = [&array.each_of, &array.again, &array.checkpoints_of];
+    job_ids(array.after.iter().chain(&array.files_of).chain(single))
+}
+
+fn job_ids<'a>(ids: impl Iterator<Item = &'a Vec<u8>>) -> Vec<JobId> {
+    ids.filter_map(|id| id.as_slice().try_into().ok().map(JobId)).collect()
+}
+
+/// Makes sure that those of these jobs that exist are in the state for the next minute. `key` has signed
+/// an envelope of this many `commands` that names them.
+///
+/// # Errors
+/// Returns the reason that the envelope must not be proposed.
+pub(crate) async fn prepare(
+    shared: &Shared,
+    (key, commands): (Key, usize),
+    jobs: BTreeSet<JobId>,
+) -> Result<(), Rejection> {
+    static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
+    static RUNNING: Semaphore = Semaphore::const_new(RUNNING_MAX);
+    let busy = |text: &str| {
+        Rejection::Busy(Status::resource_exhausted(format!("{text}: try again shortly")))
+    };
+    let _waiting =
+        WAITING.try_acquire().map_err(|_| busy("too many commands wait for old jobs"))?;
+    let _running = RUNNING.acquire().await;
+    for _ in 0..ATTEMPTS_MAX {
+        let view = shared.view().await.map_err(Rejection::Busy)?;
+        let Some(account) = view.account_of_key(&key) else { return Ok(()) };
+        let now_ms = shared.ledger_ms(&view);
+        let needed: Vec<JobId> =
+            jobs.iter().copied().filter(|job| view.needs_recall(*job, now_ms)).collect();
+        if needed.is_empty() {
+            return Ok(());
+        }
+        // The state machine refuses no recall, so that deletions work in a full cluster.
+        if view.used_state_bytes().0 / 2 > view.budgets().total_state_bytes && needed.len() > 1 {
+            return Err(busy(
+                "the cluster is full, and restores only one old job for each envelope",
+            ));
+        }
+        let built =
+            shared.read_records(view.clone(), move |reader| Ok(build(reader, account, &needed)?));
+        let Recalls { commands: recalls, bytes, has_foreign_job } =
+            built.await.map_err(Rejection::Busy)?;
+        if has_foreign_job && commands == 1 {
+            return Err(Rejection::Refused(Refusal::NotYourJob));
+        }
+        if bytes > RECALLED_BYTES_MAX {
+            let reason =
+                "the old jobs that the envelope names exceed 64 MiB: send fewer commands at once";
+            return Err(Rejection::Busy(Status::invalid_argument(reason)));
+        }
+        shared.log_budget().charge_recalls(&view, &key, bytes).map_err(Rejection::Refused)?;
+        if submit(shared, recalls).await.map_err(Rejection::Busy)? {
+            return Ok(());
+        }
+    }
+    Err(Rejection::Busy(Status::unavailable("an old job could not be restored: try again shortly")))
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Recalls {
+    pub(super) commands: Vec<v1::Recall>,
+    bytes: usize,
+    /// Whether a retired job belongs to another account, for which nobody may make the state grow.
+    has_foreign_job: bool,
+}
+
+/// Builds the commands that keep or restore an account's jobs.
+pub(super) fn build(
+    reader: &Reader<'_>,
+    account: AccountId,
+    jobs: &[JobId],
+) -> Result<Recalls, RecordError> {
+    let (view, mut recalls) = (reader.view(), Recalls::default());
+    for job in jobs {
+        let recall = |records| v1::Recall { job: job.0.into(), end: view.records_end(), records };
+        if view.is_resident(*job) {
+            recalls
+                .commands
+                .extend((view.owner_of(*job) == Some(account)).then(|| recall(Vec::new())));
+            continue;
+        }
+        let all = reader.records_of(*job)?;
+        let Some(summary) = all.iter().find_map(|(_, record)| record.job.as_ref()) else {
+            continue;
+        };
+        if summary.owner != account.0 {
+            recalls.has_foreign_job = true;
+            continue;
+        }
+        let (mut first, mut parts) = (Vec::new(), Vec::new());
+        for (position, record) in &all {
+            // Of the rows in parts, a command can read only those that a retry inherits.
+            let is_inherited =
+                |of: &Content| matches!(of, Content::Checkpoint(..) | Content::Trials);
+            if record.kind() != RecordKind::Part {
+                first.push(reader.prove(*position)?);
+            } else if records::contents(record)?.iter().any(is_inherited) {
+                parts.push(recall(vec![reader.prove(*position)?]));
+            }
+        }
+        for command in [recall(first)].into_iter().chain(parts) {
+            recalls.bytes += command.encoded_len();
+            recalls.commands.push(command);
+        }
+        if recalls.bytes > RECALLED_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(recalls)
+}
+
+/// Submits recalls in order, and returns whether all of them have succeeded.
+async fn submit(shared: &Shared, recalls: Vec<v1::Recall>) -> Result<bool, Status> {
+    let mut recalls = recalls.into_iter().peekable();
+    while let Some(first) = recalls.next() {
+        let (mut bytes, mut batch) = (first.encoded_len(), vec![Kind::Recall(first)]);
+        while let Some(next) = recalls.next_if(|next| {
+            batch.len() < COMMANDS_MAX && bytes + next.encoded_len() <= PAYLOAD_BYTES_MAX / 2
+        }) {
+            bytes += next.encoded_len();
+            batch.push(Kind::Recall(next));
+        }
+        if findings::submit_all(shared, batch).await?.outcomes.iter().any(|of| of.code != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
