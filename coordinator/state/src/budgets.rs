@@ -30,7 +30,7 @@ pub(crate) const SHARE_BYTES: u64 = 256;
 /// size of its envelope, if that is kept.
 pub(crate) const BATCH_BYTES: u64 = 256;
 const ACCOUNT_BYTES: u64 = 640;
-const MACHINE_BYTES: u64 = 2_048;
+pub(crate) const MACHINE_BYTES: u64 = 2_048;
 const LISTING_BYTES: u64 = 2_048;
 const POOL_BYTES: u64 = 1_024;
 /// Unfunded accounts can use this fraction of a day's bytes at once.

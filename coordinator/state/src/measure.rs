@@ -4,6 +4,7 @@
 //! without it.
 
 use crate::{
+    budgets,
     command::arrays::Programs,
     context::Context,
     drilling,
@@ -78,6 +79,7 @@ pub fn machine_of(
     state.machines.add(row);
     drilling::unconfirmed::update_newcomer(state, id);
     state.accounts.register_key(key, KeyOwner::Machine(id));
+    budgets::charge(state, state.now_ms(), owner, budgets::MACHINE_BYTES);
     id
 }
 

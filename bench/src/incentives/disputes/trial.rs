@@ -21,8 +21,10 @@ use matrixai_state::{
     Assignment, Effect, Outcome, Task,
     disputes::{DisputeRow, Player, Side},
     ids::{DisputeId, JobId, Key, MachineId},
+    records::Tile,
 };
 use matrixai_worker::convert;
+use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time that a report takes, and the longest pause that the clocks of a dispute charge, in ms.
@@ -96,6 +98,8 @@ struct Trial<'a> {
     aggregator: Aggregator,
     accounts: Accounts,
     events: Vec<String>,
+    /// The tiles of records that were sealed during the trial.
+    tiles: Vec<Tile>,
 }
 
 /// Runs a job, and then the state machine's own checks if `checks_invariants` is set.
@@ -110,7 +114,8 @@ pub(super) fn run(
     if checks_invariants {
         error = error.or(trial.market.network.state.check_invariants().err());
     }
-    trial.result(error)
+    let restored = trial.restore_records();
+    trial.result(error.or(restored.err()))
 }
 
 fn challenge(job: JobId, claim: Claim) -> Kind {
@@ -213,6 +218,7 @@ impl<'a> Trial<'a> {
             aggregator: Aggregator::default(),
             accounts: Accounts::default(),
             events: Vec::new(),
+            tiles: Vec::new(),
         }
     }
 
@@ -220,6 +226,10 @@ impl<'a> Trial<'a> {
         let mut quiet_entries = 0;
         for _ in 0..ENTRIES_MAX {
             quiet_entries = if self.observe() { 0 } else { quiet_entries };
+            // The final deadline of a game is later than any policy keeps a job.
+            if !self.market.network.state.is_resident(self.job) {
+                return Ok(());
+            }
             let (job, honest) =
                 ((self.job, self.market.buyer_key), self.market.machines[HONEST].id);
             let mishap = self.course.commands(&self.market.network, job, honest);
@@ -271,6 +281,16 @@ impl<'a> Trial<'a> {
         Err(format!("the job has not ended after {ENTRIES_MAX} log entries"))
     }
 
+    /// Adds the rows that have retired to the state, which afterwards serves only for the accounting.
+    fn restore_records(&mut self) -> Result<(), String> {
+        let state = &mut self.market.network.state;
+        self.tiles.extend(state.open_tile());
+        self.tiles.iter().flat_map(|tile| &tile.records).try_for_each(|bytes| {
+            let record = v1::Record::decode(&bytes[..]).map_err(|error| error.to_string())?;
+            state.restore(&record).map_err(|error| error.to_string())
+        })
+    }
+
     /// Reads the results of the new log entries, and returns whether they had any event of a job.
     fn observe(&mut self) -> bool {
         let before = self.events.len();
@@ -279,6 +299,7 @@ impl<'a> Trial<'a> {
             let events = applied.events.iter().filter(|event| {
                 ["job.", "agreement.", "stake."].iter().any(|kind| event.kind.starts_with(kind))
             });
+            self.tiles.extend_from_slice(&applied.tiles);
             let seconds = applied.now_ms / 1_000 % 1_000_000;
             self.events.extend(events.map(|event| format!("{seconds} s: {}", event.text)));
             self.notified.extend(applied.effects.iter().filter_map(|effect| match effect {

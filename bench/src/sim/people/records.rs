@@ -4,7 +4,11 @@
 use super::{BUYERS, SimulatedUsers, admins::propose};
 use crate::sim::{bootstrap, checks::records::RecordChecker, client::Request};
 use matrixai_proto::v1::{self, admin_action::Kind as Action, command::Kind};
-use matrixai_state::{State, ids::JobId, money::MAI};
+use matrixai_state::{
+    State,
+    ids::{JobId, Key},
+    money::MAI,
+};
 
 /// The number of jobs in an envelope that only fills the records.
 const SHORT_JOBS: usize = 24;
@@ -39,8 +43,8 @@ impl SimulatedUsers {
         // The oldest jobs are chosen often, so that some are amended more than once.
         let known = if self.rng.one_in(3) { 4 } else { usize::MAX }.min(records.jobs().len());
         let job = *self.rng.pick(&records.jobs()[..known]);
-        let (mut recall, mut signer) =
-            (records.recall(state, job), bootstrap::node_key(1 + self.rng.below(3)));
+        let voters: Vec<Key> = state.voters().map(|row| row.key).collect();
+        let (mut recall, mut signer) = (records.recall(state, job), *self.rng.pick(&voters));
         match self.rng.below(12) {
             0 => recall.records[0].position ^= 1,
             1 => recall.records.clear(),
@@ -78,8 +82,9 @@ impl SimulatedUsers {
     }
 
     /// Generates a change of the policy for retirement or of the budgets, which is sometimes invalid.
+    /// Customers keep their budgets, because their seeds would otherwise have too few verified jobs.
     pub(super) fn capacity_action(&mut self) -> Action {
-        if self.rng.one_in(2) {
+        if self.has_customers || self.rng.one_in(2) {
             return Action::SetRetirement(v1::RetirementPolicy {
                 after_s: *self.rng.pick(&[0, 0, 5, 600, u32::MAX]),
                 count_max: *self.rng.pick(&[0, 4, 40]),

@@ -96,6 +96,7 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
     let signatures = world.state.bucket_signatures(job);
     let signatures = ('a'..='z').find(|of| signatures == Some(super::named_hash(&of.to_string())));
     let holders = world.state.machines().filter_map(|of| world.state.machine_key(job, of.id));
+    let mut tables = all().flat_map(|record| &record.tables);
     BTreeMap::from([
         ("records", count(RecordKind::Job)),
         ("amendments", count(RecordKind::Amendment)),
@@ -106,6 +107,7 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("deleted", u8::from(world.state.deletion(id).is_some()).to_string()),
         ("keys", world.state.account_keys(job).count().to_string()),
         ("machine_keys", holders.count().to_string()),
+        ("pool_sales", u8::from(tables.any(|rows| rows.table == "pool_sales")).to_string()),
         ("signatures", signatures.map(String::from).unwrap_or_default()),
     ])
 }
