@@ -33,9 +33,12 @@ fn fill_tiles(cluster: &Cluster) {
     };
     Runtime::new().unwrap().block_on(async {
         client.open(1).await;
-        let jobs = client.execute(vec![Kind::SubmitArray(Box::new(array)); 600]).await.outcomes;
-        let cancel = |job: v1::Outcome| Kind::CancelJob(v1::CancelJob { job: job.id });
-        client.execute(jobs.into_iter().map(cancel).collect()).await;
+        let first = client.execute(vec![Kind::SubmitArray(Box::new(array.clone()))]).await;
+        let job = first.outcomes[0].id.clone();
+        // A job that a command names stays for a minute, but these end because of their dependency.
+        let dependent = v1::SubmitArray { held: false, after: vec![job.clone()], ..array };
+        client.execute(vec![Kind::SubmitArray(Box::new(dependent)); 600]).await;
+        client.execute(vec![Kind::CancelJob(v1::CancelJob { job })]).await;
         // The next entry retires them.
         client.execute(vec![Kind::FaucetDraw(v1::FaucetDraw { amount: "1".into() })]).await;
     });
@@ -46,7 +49,7 @@ fn fill_tiles(cluster: &Cluster) {
 
 /// Runs a job that keeps a file, and retires it into a sealed tile.
 fn retired_job(cluster: &mut Cluster, me: &Person) -> String {
-    me.add_worker(cluster, "");
+    me.add_worker(cluster, "programs = 'owner'\n");
     let job = me.stdout_of(
         "run --no-folder --detach --name first --keep out -- sh -c",
         "echo kept-$((6*7)) >out; echo printed",
@@ -78,6 +81,9 @@ fn every_command_works_for_a_retired_job_after_a_crash() {
     me.stdout_of("run --no-folder --detach --held --name sleeper -- true", "");
     let job = retired_job(&mut cluster, &me);
     let shown = me.json("job show", &job);
+    let offer = me.json("offer make --price 1", &cluster.workers[0].text("machine"));
+    let offer = offer["offer"].as_str().unwrap().to_owned();
+    me.stdout_of("offer withdraw", &offer);
     cluster.run(&["cluster", "snapshot", "save", "saved", "--key=operator.key"]);
     fill_tiles(&cluster);
     cluster.coordinators[0].kill();
@@ -90,6 +96,9 @@ fn every_command_works_for_a_retired_job_after_a_crash() {
     assert_eq!(me.stdout_of("logs", &job).trim(), "printed");
     me.stdout_of("fetch -o got", &job);
     assert_eq!(files_with(&me.directory.join("got"), "kept-42").len(), 1);
+    assert!(me.run("job events", &job).stderr.contains("has events only from log entry"));
+    assert!(me.run("offer withdraw", &offer).stderr.contains("offer_closed"));
+    assert!(me.run("offer withdraw", &"ab".repeat(20)).stderr.contains("unknown_offer"));
     assert!(me.stdout_of("storage list", "").contains("first"));
     assert!(me.run("job show", &"ab".repeat(20)).stderr.contains("there is no job"));
     assert!(friend.run("job delete", &job).stderr.contains("another account"));
@@ -169,6 +178,8 @@ fn a_cluster_that_has_lost_records_says_so_and_takes_them_from_a_backup() {
     cluster.coordinators[0].restart();
     let refused = me.run("job show", &job);
     assert!(refused.status != 0 && refused.stderr.contains("lost some records"), "{refused:?}");
+    assert!(me.run("order list --all", "").stderr.contains("old rows may be missing"));
+    assert!(me.stdout_of("cluster status", "").contains("lacks 2 of the tiles"));
     assert_eq!(me.stdout_of("run --no-folder -- echo", "new").trim(), "new");
 
     cluster.coordinators[0].kill();
@@ -201,4 +212,9 @@ fn unfunded_accounts_share_a_budget_that_funded_ones_do_not_need() {
     poor.stdout_of("job cancel first", "");
     rich.stdout_of(&format!("account transfer {} 2", poor.account), "");
     assert_eq!(submit(&poor).status, 0);
+
+    rich.stdout_of("run --no-folder --detach --held --name last -- true", "");
+    cluster.run(&["admin", "budgets", "--daily-log", "1KiB", "--key=operator.key"]);
+    assert!(submit(&rich).stderr.contains("log_budget"));
+    rich.stdout_of("job cancel last", "");
 }

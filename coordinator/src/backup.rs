@@ -148,8 +148,7 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
         now_ms: state.now_ms(),
         root,
         accounts: state.accounts().count(),
-        jobs: state.newest_job_ids().count()
-            + state.retired_totals().jobs.values().sum::<u64>() as usize,
+        jobs: state.jobs().count(),
         record_tiles: state.sealed_tiles(),
         machines: state.machines().count(),
         movements: state.movements(),

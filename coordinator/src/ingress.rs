@@ -7,7 +7,7 @@ use crate::{
     admission::NotAdmitted,
     core::PeerRefusal,
     directory::Directory,
-    records::recall::named_jobs,
+    records::named_jobs::{absent_from_market, named_jobs},
     state_machine::{Owner, owner},
 };
 use matrixai_proto::{
@@ -70,6 +70,8 @@ pub(crate) struct Contents {
     pub(crate) commands: usize,
     /// The jobs whose rows the commands read.
     pub(crate) jobs: BTreeSet<JobId>,
+    /// The offer or agreement of the only command if it may have retired, and the refusal if it has.
+    pub(crate) ended: Option<([u8; 20], Refusal)>,
 }
 
 /// The reason that the coordinator answers a signed envelope itself instead of proposing it to the
@@ -208,7 +210,13 @@ fn check_commands(envelope: &Envelope, state: &State) -> Result<Contents, Reject
         check_possession(envelope, command, state.cluster_id(), |key| owner(state, key))?;
     }
     let jobs = batch.commands.iter().filter_map(|of| of.kind.as_ref()).flat_map(named_jobs);
-    Ok(Contents { commands: batch.commands.len(), jobs: jobs.collect() })
+    let ended = match &batch.commands[..] {
+        [Command { kind: Some(kind) }] if state.records_end() > 0 => {
+            absent_from_market(state, kind)
+        }
+        _ => None,
+    };
+    Ok(Contents { commands: batch.commands.len(), jobs: jobs.collect(), ended })
 }
 
 /// Decodes an envelope's commands with a memory limit, because anyone with a key can sign one.

@@ -22,6 +22,8 @@ const OUTCOME_BYTES: u64 = 128;
 const ARTIFACT_BYTES_MIN: u64 = 4_096;
 /// The size of a payload in bytes that has room for a cancellation, but not for a job.
 const SMALL_PAYLOAD_BYTES: usize = 64;
+/// The bytes by which small commands may exceed a key's budget, so that it can still cancel and pay.
+const RESERVE_BYTES: u64 = 4 << 20;
 /// The number of keys from which the buckets that have refilled are forgotten.
 const KEYS_MIN: usize = 1_024;
 
@@ -138,7 +140,8 @@ impl LogBudget {
         let (daily_bytes, now_ms) = (state.budgets().daily_log_bytes, self.clock.now_ms());
         let mut buckets = self.lock();
         let mut own = buckets.keys.get(key).copied().unwrap_or_default();
-        if daily_bytes > 0 && own.taken(now_ms, daily_bytes).saturating_add(bytes) > daily_bytes {
+        let limit = daily_bytes.saturating_add(if is_small { RESERVE_BYTES } else { 0 });
+        if daily_bytes > 0 && own.taken(now_ms, daily_bytes).saturating_add(bytes) > limit {
             return Err(Refusal::LogBudget);
         }
         if is_unfunded {

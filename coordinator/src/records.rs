@@ -10,6 +10,7 @@
 mod error;
 mod index;
 mod keys;
+pub(crate) mod named_jobs;
 mod proofs;
 mod ranges;
 mod reader;

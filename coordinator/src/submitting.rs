@@ -16,7 +16,7 @@ use matrixai_state::{
     ids::{JobId, Key},
 };
 use prost::Message as _;
-use std::{collections::BTreeSet, error::Error as _};
+use std::error::Error as _;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -145,13 +145,13 @@ fn admit_known(
     shared: &Shared,
     state: &State,
     (envelope, waiter): (Envelope, Waiter),
-    Contents { commands, jobs }: Contents,
+    contents: Contents,
 ) -> Option<Submission> {
     // The leader does this for an envelope that is forwarded to it.
     let (Waiter::Outcome(_), Ok(key)) = (&waiter, Key::try_from(envelope.key.as_slice())) else {
         return accept(envelope, waiter);
     };
-    let size = (envelope.payload.len(), commands);
+    let size = (envelope.payload.len(), contents.commands);
     if let Err(refusal) = shared.log_budget().charge_envelope(state, &key, size) {
         reject(shared.refuse(Rejection::Refused(refusal)), waiter);
         return None;
@@ -160,11 +160,11 @@ fn admit_known(
         state.tolerates() == 0
             && shared.running().is_ok_and(|of| of.status.borrow().leader != of.node)
     };
-    if jobs.iter().all(|job| !state.needs_recall(*job, shared.ledger_ms(state))) || is_redirected()
-    {
+    let is_resident = |job: &JobId| !state.needs_recall(*job, shared.ledger_ms(state));
+    if contents.ended.is_none() && contents.jobs.iter().all(is_resident) || is_redirected() {
         return accept(envelope, waiter);
     }
-    tokio::spawn(submit_after_recall(shared.clone(), (envelope, waiter), (key, commands), jobs));
+    tokio::spawn(submit_after_recall(shared.clone(), (envelope, waiter), key, contents));
     None
 }
 
@@ -172,11 +172,15 @@ fn admit_known(
 fn submit_after_recall(
     shared: Shared,
     (envelope, waiter): (Envelope, Waiter),
-    signed: (Key, usize),
-    jobs: BTreeSet<JobId>,
+    key: Key,
+    Contents { commands, jobs, ended }: Contents,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        match (recall::prepare(&shared, signed, jobs).await, shared.running()) {
+        let prepared = match ended {
+            Some(ended) => recall::refuse_if_retired(&shared, ended).await,
+            None => recall::prepare(&shared, (key, commands), jobs).await,
+        };
+        match (prepared, shared.running()) {
             (Ok(()), Ok(running)) => {
                 running.replica.submit(Vec::from_iter(accept(envelope, waiter)))
             }

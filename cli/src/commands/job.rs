@@ -379,8 +379,23 @@ async fn events(context: &CliContext, job: &str) -> Result<()> {
     let client = context.client().await?;
     let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
     let newest = client.status().await?.applied;
-    let request = v1::WatchEventsRequest { from_index: 1 };
-    let mut stream = ask!(client, cluster_client::ClusterClient.watch_events, request)?;
+    let mut from_index = 1;
+    let mut stream = loop {
+        let request = v1::WatchEventsRequest { from_index };
+        match ask!(client, cluster_client::ClusterClient.watch_events, request) {
+            Ok(stream) => break stream,
+            Err(error) => {
+                from_index =
+                    oldest_kept(&error).filter(|oldest| *oldest > from_index).ok_or(error)?;
+            }
+        }
+    };
+    if from_index > 1 {
+        output::note(&format!(
+            "The coordinator has events only from log entry {from_index} on, so earlier ones are \
+             missing. `matrixai job status` shows how the job has ended."
+        ));
+    }
     let idle_timeout = std::time::Duration::from_millis(500);
     let mut events = Vec::new();
     while let Ok(Ok(Some(event))) = tokio::time::timeout(idle_timeout, stream.message()).await {
@@ -394,6 +409,12 @@ async fn events(context: &CliContext, job: &str) -> Result<()> {
         events.iter().map(cluster::event_text).collect::<Vec<_>>().join("\n")
     });
     Ok(())
+}
+
+/// Returns the log index from which a coordinator has all events, if it has refused earlier ones. Every
+/// release gives that index only in its message.
+fn oldest_kept(error: &Error) -> Option<u64> {
+    error.to_string().split_once("events before log index ")?.1.split(' ').next()?.parse().ok()
 }
 
 /// Retrains the job locally from its data and the logged beacon value, and compares the result with

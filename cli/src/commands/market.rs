@@ -267,7 +267,11 @@ async fn offers(context: &CliContext, mine: bool, all: bool, cursor: Vec<u8>) ->
     } else {
         let client = context.client().await?;
         let owner = if mine { client.own_account(&context.signer()?).await? } else { Vec::new() };
-        client.offers_page(owner, all, cursor).await?
+        let page = client.offers_page(owner, all, cursor).await?;
+        if all {
+            paging::warn_if_incomplete(&client).await;
+        }
+        page
     };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();
     output::show(context.format, &Value::Array(values), || offers_table(&offers));

@@ -379,6 +379,9 @@ async fn list(context: &CliContext, everybody: bool, all: bool, cursor: Vec<u8>)
             .map(|head| (head, head));
         format!("{}\n{}", orders_table(&orders), output::table_by(&head, &agreements, &first))
     });
+    if all {
+        paging::warn_if_incomplete(&client).await;
+    }
     paging::print_next("agreements", &hex::encode(&reply.next_cursor));
     Ok(())
 }

@@ -4,7 +4,8 @@
 //! too, and the JSON form of most lists is an array without a place for it.
 
 use crate::output;
-use matrixai_client::{Error, Result, format::command_line};
+use matrixai_client::{Client, Error, Result, ask, format::command_line};
+use matrixai_proto::v1;
 
 /// Decodes the option `--cursor` of a list whose cursors come straight from a coordinator.
 pub(super) fn decode(cursor: Option<&str>) -> Result<Vec<u8>> {
@@ -29,6 +30,19 @@ pub(super) fn print_next_of(args: impl IntoIterator<Item = String>, rows: &str, 
 /// Warns that a list may lack old jobs.
 pub(super) fn warn_of_lost_records() {
     output::note("warning: the cluster has lost some of its records, so old jobs may be missing");
+}
+
+/// Warns that a list of ended offers or agreements may lack old ones. Only a list of jobs reports that
+/// records are lost.
+pub(super) async fn warn_if_incomplete(client: &Client) {
+    let request =
+        v1::ListJobsRequest { limit: 1, standing: "done".to_owned(), ..Default::default() };
+    if ask!(client, jobs_client::JobsClient.list_jobs, request).is_ok_and(|list| list.is_incomplete)
+    {
+        output::note(
+            "warning: the cluster has lost some of its records, so old rows may be missing",
+        );
+    }
 }
 
 /// Returns a command line whose option `--cursor` has this value.

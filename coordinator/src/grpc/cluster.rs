@@ -407,7 +407,13 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
             .iter()
             .filter_map(|of| certification::equivocation(&state, &running.era, of))
             .collect(),
-        notice: shared.notice().to_owned(),
+        notice: match running.records.missing_tiles(&state) {
+            0 => shared.notice().to_owned(),
+            tiles => format!(
+                "This coordinator lacks {tiles} of the tiles with records of old jobs. {}",
+                shared.notice()
+            ),
+        },
         behind: view.leader == 0 || !shared.has_caught_up(),
         clock_ms: clock::wall_ms(),
         keeps_private: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,

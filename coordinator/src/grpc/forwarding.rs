@@ -67,7 +67,10 @@ where
 {
     match own {
         // With tolerance, an honest coordinator must not pass on an answer that it cannot verify.
-        Err(status) if status.code() == Code::Unavailable && state.tolerates() == 0 => {
+        Err(status)
+            if matches!(status.code(), Code::Unavailable | Code::DataLoss)
+                && state.tolerates() == 0 =>
+        {
             let limits = (RECORDS_TIMEOUT, Code::NotFound);
             ask_others((shared, state), request, limits, call).await.unwrap_or(Err(status))
         }

@@ -9,7 +9,7 @@ use super::{
     stopping::UntilShutdown,
 };
 use crate::{
-    records::{Reader, recall},
+    records::{Reader, named_jobs},
     shared::Shared,
 };
 use matrixai_proto::envelope::INFERENCE_ATTESTATION;
@@ -153,7 +153,8 @@ impl Jobs for JobsService {
         // while.
         let plan = move |reader: &Reader<'_>| {
             let (mut state, wanted) = (reader.view().clone(), request.into_inner());
-            let sources: BTreeSet<JobId> = wanted.arrays.iter().flat_map(recall::sources).collect();
+            let sources: BTreeSet<JobId> =
+                wanted.arrays.iter().flat_map(named_jobs::sources).collect();
             for job in
                 sources.into_iter().filter(|job| !reader.view().is_resident(*job)).take(SOURCES_MAX)
             {

@@ -44,6 +44,8 @@ pub(crate) enum Lookup {
     Dispute = 7,
     /// The id of a deleted volume leads to its record.
     Volume = 8,
+    /// The id of an offer or of an agreement leads to the record that holds it.
+    Market = 9,
 }
 
 impl Lookup {
@@ -211,13 +213,16 @@ fn of_record(record: &v1::Record, position: u64, keys: &mut Vec<Key>) -> Result<
     }
     for content in records::contents(record)? {
         match content {
-            Content::Offer(row) => keys.extend(
-                [None, Some(row.owner.0)].map(|of| listed(List::Offers(of), Order::of_offer(&row))),
-            ),
-            Content::Agreement(row) => keys.extend(
-                [None, Some(row.buyer.0), Some(row.seller.0)]
-                    .map(|of| listed(List::Agreements(of), Order::of_agreement(&row))),
-            ),
+            Content::Offer(row) => {
+                let lists = [None, Some(row.owner.0)].map(List::Offers);
+                keys.extend(lists.map(|list| listed(list, Order::of_offer(&row))));
+                keys.push(lookup(Lookup::Market, row.id.0));
+            }
+            Content::Agreement(row) => {
+                let lists = [None, Some(row.buyer.0), Some(row.seller.0)].map(List::Agreements);
+                keys.extend(lists.map(|list| listed(list, Order::of_agreement(&row))));
+                keys.push(lookup(Lookup::Market, row.id.0));
+            }
             Content::Dispute(row) => {
                 let accounts = row.parties.iter().map(|party| party.owner.0).chain([row.buyer.0]);
                 let lists = accounts.chain(row.machines().map(|of| of.0)).map(Some).chain([None]);

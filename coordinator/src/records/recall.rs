@@ -1,7 +1,7 @@
 //! Puts a `Recall` into the log before an envelope that names a job which has retired, or may do so
 //! before the envelope is applied. Clients know nothing of this.
 
-use super::{error::RecordError, reader::Reader};
+use super::{error::RecordError, keys::Lookup, reader::Reader};
 use crate::{findings, ingress::Rejection, shared::Shared};
 use matrixai_proto::{
     envelope::PAYLOAD_BYTES_MAX,
@@ -26,36 +26,6 @@ const ATTEMPTS_MAX: usize = 4;
 const RECALLED_BYTES_MAX: usize = 64 << 20;
 /// The most commands in one envelope of recalls.
 const COMMANDS_MAX: usize = 1_024;
-
-/// Returns the jobs that a command of an account names, and whose rows it reads.
-pub(crate) fn named_jobs(kind: &Kind) -> Vec<JobId> {
-    let ids: Vec<&Vec<u8>> = match kind {
-        Kind::SubmitArray(array) => return sources(array),
-        Kind::PublishListing(listing) => vec![&listing.training],
-        Kind::CancelJob(v1::CancelJob { job })
-        | Kind::DeleteJob(v1::DeleteJob { job })
-        | Kind::HoldJob(v1::HoldJob { job, .. })
-        | Kind::AppendTasks(v1::AppendTasks { job, .. })
-        | Kind::ShareJob(v1::ShareJob { job, .. })
-        | Kind::RenewUrls(v1::RenewUrls { job, .. })
-        | Kind::GrantKeys(v1::GrantKeys { job, .. })
-        | Kind::ReserveTokens(v1::ReserveTokens { job, .. })
-        | Kind::SampleAnswer(v1::SampleAnswer { job, .. }) => vec![job],
-        Kind::OpenDispute(dispute) => vec![&dispute.job],
-        _ => Vec::new(),
-    };
-    job_ids(ids.into_iter())
-}
-
-/// Returns the jobs on which a new array job builds.
-pub(crate) fn sources(array: &v1::SubmitArray) -> Vec<JobId> {
-    let single = [&array.each_of, &array.again, &array.checkpoints_of];
-    job_ids(array.after.iter().chain(&array.files_of).chain(single))
-}
-
-fn job_ids<'a>(ids: impl Iterator<Item = &'a Vec<u8>>) -> Vec<JobId> {
-    ids.filter_map(|id| id.as_slice().try_into().ok().map(JobId)).collect()
-}
 
 /// Makes sure that those of these jobs that exist are in the state for the next minute. `key` has signed
 /// an envelope of this many `commands` that names them.
@@ -108,6 +78,25 @@ pub(crate) async fn prepare(
         }
     }
     Err(Rejection::Busy(Status::unavailable("an old job could not be restored: try again shortly")))
+}
+
+/// Refuses a command on an offer or agreement that has retired. No recall is needed, because the command
+/// could not succeed.
+///
+/// # Errors
+/// Returns that refusal, or the reason that the records cannot be read.
+pub(crate) async fn refuse_if_retired(
+    shared: &Shared,
+    (id, refusal): ([u8; 20], Refusal),
+) -> Result<(), Rejection> {
+    let view = shared.stale_view().map_err(Rejection::Busy)?;
+    let find = move |reader: &Reader<'_>| {
+        Ok(reader.find(Lookup::Market, &(id..=id), None).next().transpose()?)
+    };
+    match shared.read_records(view, find).await.map_err(Rejection::Busy)? {
+        Some(_) => Err(Rejection::Refused(refusal)),
+        None => Ok(()),
+    }
 }
 
 #[derive(Debug, Default)]

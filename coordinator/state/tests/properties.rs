@@ -162,7 +162,7 @@ fn apply_step(world: &mut World, step: &Step) {
         step.commands.iter().map(command).collect()
     });
     // Half of the commands that name a retired job find it absent.
-    if step.commands[0].1 % 2 == 0
+    if step.commands[0].1.is_multiple_of(2)
         && let Some(recalls) = world.recalls_for(&kinds)
     {
         world.apply(vec![recalls]);

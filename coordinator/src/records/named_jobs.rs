@@ -1,0 +1,57 @@
+//! Finds what a command names that may have retired. Jobs are [recalled](super::recall) before it.
+
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_state::{
+    Refusal, State,
+    ids::{AgreementId, JobId, OfferId},
+};
+
+/// Returns the jobs that a command of an account names, and whose rows it reads.
+pub(crate) fn named_jobs(kind: &Kind) -> Vec<JobId> {
+    let ids: Vec<&Vec<u8>> = match kind {
+        Kind::SubmitArray(array) => return sources(array),
+        Kind::PublishListing(listing) => vec![&listing.training],
+        Kind::CancelJob(v1::CancelJob { job })
+        | Kind::DeleteJob(v1::DeleteJob { job })
+        | Kind::HoldJob(v1::HoldJob { job, .. })
+        | Kind::AppendTasks(v1::AppendTasks { job, .. })
+        | Kind::ShareJob(v1::ShareJob { job, .. })
+        | Kind::RenewUrls(v1::RenewUrls { job, .. })
+        | Kind::GrantKeys(v1::GrantKeys { job, .. })
+        | Kind::ReserveTokens(v1::ReserveTokens { job, .. })
+        | Kind::SampleAnswer(v1::SampleAnswer { job, .. }) => vec![job],
+        Kind::OpenDispute(dispute) => vec![&dispute.job],
+        _ => Vec::new(),
+    };
+    job_ids(ids.into_iter())
+}
+
+/// Returns the jobs on which a new array job builds.
+pub(crate) fn sources(array: &v1::SubmitArray) -> Vec<JobId> {
+    let single = [&array.each_of, &array.again, &array.checkpoints_of];
+    job_ids(array.after.iter().chain(&array.files_of).chain(single))
+}
+
+/// Returns the offer or agreement that a command names if the state lacks it, with the refusal that the
+/// command would have got before it retired.
+pub(crate) fn absent_from_market(state: &State, kind: &Kind) -> Option<([u8; 20], Refusal)> {
+    let offer = |id: &[u8]| {
+        let id = id.try_into().ok().filter(|id| state.offer(OfferId(*id)).is_none())?;
+        Some((id, Refusal::OfferClosed))
+    };
+    match kind {
+        Kind::WithdrawOffer(command) => offer(&command.offer),
+        Kind::AmendOffer(command) => offer(&command.offer),
+        Kind::PlaceOrder(command) => offer(&command.offer),
+        Kind::EndAgreement(v1::EndAgreement { agreement })
+        | Kind::RenewAgreement(v1::RenewAgreement { agreement, .. }) => {
+            let id = agreement.as_slice().try_into().ok()?;
+            state.agreement(AgreementId(id)).is_none().then_some((id, Refusal::AgreementClosed))
+        }
+        _ => None,
+    }
+}
+
+fn job_ids<'a>(ids: impl Iterator<Item = &'a Vec<u8>>) -> Vec<JobId> {
+    ids.filter_map(|id| id.as_slice().try_into().ok().map(JobId)).collect()
+}
