@@ -323,6 +323,13 @@ impl LocalCluster {
         self.home.path()
     }
 
+    /// Returns the number of dishonest coordinators that the cluster tolerates, which is the most
+    /// that its size allows.
+    #[must_use]
+    pub fn tolerates(&self) -> u32 {
+        (self.coordinators.len() as u32).saturating_sub(1) / 3
+    }
+
     /// Bootstraps a test network with a practically unlimited faucet and waits until it has a
     /// leader. The administrator's key is written to [`ADMIN_KEY`] in the home directory.
     ///
@@ -347,8 +354,8 @@ impl LocalCluster {
         writeln!(&file, "{}", hex::encode(seed)).map_err(with_context("write the admin's key"))?;
         let created =
             SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
-        // Four coordinators tolerate a dishonest one, which needs a second administrator.
-        let tolerates = (self.coordinators.len() as u32).saturating_sub(1) / 3;
+        // Tolerating a dishonest coordinator needs a second administrator.
+        let tolerates = self.tolerates();
         let second = Signer::from_seed(random()?).map_err(with_context("make the admin's key"))?;
         let admins = [&admin, &second].into_iter().take(if tolerates > 0 { 2 } else { 1 });
         let genesis = Genesis {

@@ -2,6 +2,8 @@
 //! agent. They report at a simulated speed, but compute true results for their work units, because
 //! the coordinators' spot checks would otherwise suspend them.
 
+mod heartbeats;
+
 use crate::{
     Result,
     cluster::{LocalCluster, channel},
@@ -14,6 +16,7 @@ use crate::{
     with_context,
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use heartbeats::{Heartbeats, Recipients};
 use matrixai_proto::{
     artifacts,
     envelope::{self, ARTIFACT_PUT, COMMANDS, SESSION, Signer},
@@ -35,9 +38,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     task::JoinSet,
-    time::{Instant, interval, sleep_until},
+    time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
@@ -80,7 +83,8 @@ pub struct Fleet {
 impl Fleet {
     /// Enrols `each` machines per account and keeps their sessions open, spread over the
     /// coordinators. A thousand sessions share a connection, because the process cannot open a file
-    /// descriptor for each.
+    /// descriptor for each. If the cluster tolerates a dishonest coordinator, the machines also
+    /// send heartbeats.
     ///
     /// # Errors
     /// Fails if a coordinator does not accept a session.
@@ -96,11 +100,13 @@ impl Fleet {
         let connections = (0..connections)
             .map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
         let connections = connections.collect::<Result<Vec<Channel>>>()?;
+        let recipients = Recipients::of(cluster)?;
         let join = |number: usize| {
             let connection = connections[number % connections.len()].clone();
             Machine::join(
                 connection,
                 cluster.cluster_id,
+                &recipients,
                 people,
                 number / each,
                 [&fleet.rented, &fleet.broken],
@@ -108,8 +114,9 @@ impl Fleet {
         };
         let mut joined = stream::iter((0..all).map(join)).buffered(JOINING);
         let mut ids = Vec::with_capacity(all);
-        while let Some(machine) = joined.try_next().await? {
+        while let Some((machine, heartbeats)) = joined.try_next().await? {
             ids.push(machine.worker.machine);
+            fleet.sessions.spawn(heartbeats.run(machine.is_busy.subscribe()));
             fleet.sessions.spawn(machine.run());
         }
         drop(joined);
@@ -159,7 +166,7 @@ async fn session(
 
 struct Machine {
     connection: Channel,
-    signer: Signer,
+    signer: Arc<Signer>,
     cluster_id: [u8; 32],
     worker: SimWorker,
     up: mpsc::Sender<WorkerMessage>,
@@ -171,18 +178,21 @@ struct Machine {
     broken: Arc<AtomicU64>,
     /// Whether data for a bandwidth measurement has arrived since the last ping.
     filled: bool,
+    /// Whether the worker holds an assignment or an unacknowledged report.
+    is_busy: watch::Sender<bool>,
 }
 
 impl Machine {
     async fn join(
         connection: Channel,
         cluster_id: [u8; 32],
+        recipients: &Arc<Recipients>,
         people: &AccountPool,
         owner: usize,
         [rented, broken]: [&Arc<AtomicU64>; 2],
-    ) -> Result<Self> {
+    ) -> Result<(Self, Heartbeats)> {
         let what = "enrol a machine";
-        let signer = Signer::generate().map_err(with_context(what))?;
+        let signer = Arc::new(Signer::generate().map_err(with_context(what))?);
         let possession =
             [b"MatrixAI/enrol/v1".as_slice(), &cluster_id, &people.account(owner).0].concat();
         let enrol = Kind::EnrolMachine(EnrolMachine {
@@ -225,10 +235,12 @@ impl Machine {
             rented,
             broken,
             filled: false,
+            is_busy: watch::Sender::new(false),
         };
         let actions = machine.worker.connected(Some(now_ms), 0);
         machine.perform(actions).await?;
-        Ok(machine)
+        let heartbeats = Heartbeats::start(recipients, &machine.signer).await;
+        Ok((machine, heartbeats))
     }
 
     /// Keeps the machine connected for the fleet's lifetime, reconnecting whenever a session ends.
@@ -255,7 +267,11 @@ impl Machine {
     /// ends.
     async fn run_session(&mut self) {
         let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            // An idle worker has nothing to resend, and its ticks would compete with the coordinators.
+            let is_busy = !self.worker.holding().is_empty();
+            self.is_busy.send_if_modified(|known| std::mem::replace(known, is_busy) != is_busy);
             let due = self.timers.first().copied();
             let actions = tokio::select! {
                 message = self.down.message() => match message {
@@ -267,7 +283,7 @@ impl Machine {
                     let number = self.timers.pop_first().map_or(0, |(_, number)| number);
                     self.worker.later(number, self.now())
                 }
-                _ = ticks.tick() => self.worker.tick(self.now()),
+                _ = ticks.tick(), if is_busy => self.worker.tick(self.now()),
             };
             if self.perform(actions).await.is_err() {
                 return;

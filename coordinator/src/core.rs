@@ -227,7 +227,11 @@ impl Core {
                     self.liveness.record_session(machine, round_trip_us, 0, now);
                 }
             }
-            Event::Heartbeat { machine } => self.liveness.record_heartbeat(machine, now),
+            Event::Heartbeats(heartbeats) => {
+                for (machine, heartbeat) in heartbeats {
+                    self.liveness.record_heartbeat(machine, heartbeat, now);
+                }
+            }
             Event::SessionClosed { session } => self.dispatch.close(session),
             Event::Members { members, progress, commit } => {
                 self.membership.update(members, progress, commit)

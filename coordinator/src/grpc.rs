@@ -16,6 +16,7 @@ pub(crate) mod drilling;
 mod endorsements;
 mod forwarding;
 mod gradients;
+mod heartbeats;
 pub(crate) mod jobs;
 mod join_tokens;
 pub(crate) mod ledger;
@@ -120,7 +121,7 @@ pub(crate) fn services(shared: &Shared, relay: Option<Relay>) -> Result<Routes, 
         .add(service!(MarketServer, market::MarketService, REQUEST_BYTES_MAX))
         .add(service!(PowerServer, power::PowerService, REQUEST_BYTES_MAX))
         .add(service!(BlocksServer, blocks::BlocksService, REQUEST_BYTES_MAX, fetching: Arc::default()))
-        .add(service!(WitnessServer, witness::WitnessService, REQUEST_BYTES_MAX))
+        .add(service!(WitnessServer, witness::WitnessService, REQUEST_BYTES_MAX, heartbeats: Arc::default()))
         .add(service!(JobsServer, jobs::JobsService, REQUEST_BYTES_MAX))
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))

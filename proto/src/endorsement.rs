@@ -2,9 +2,7 @@
 
 use crate::{
     envelope::Signer,
-    v1::{
-        EndorseRequest, Endorsement, HeartbeatReply, Query, StreamAnswer, SubmitReply, query::Kind,
-    },
+    v1::{EndorseRequest, Endorsement, Query, StreamAnswer, SubmitReply, query::Kind},
     voters::Voters,
 };
 use matrixai_protocol::{Hash, Sha256, blocks::is_signed, sha256};
@@ -121,26 +119,6 @@ impl StreamAnswer {
             .try_into()
             .is_ok_and(|key| is_signed(key, &self.digest(cluster_id, caller), &self.signature))
     }
-}
-
-impl HeartbeatReply {
-    /// Returns a coordinator's challenge to a machine at a ledger time. The signature makes it unpredictable, so
-    /// the machine's answers cannot be collected in advance.
-    pub fn challenge(signer: &Signer, machine: &[u8; 20], at_ms: u64) -> Vec<u8> {
-        [&at_ms.to_le_bytes()[..], &signer.sign_raw(&challenge_digest(machine, at_ms))].concat()
-    }
-
-    /// Returns the voter that has signed the challenge, and its ledger time in ms.
-    pub fn signed_time(&self, voters: &Voters, machine: &[u8; 20]) -> Option<([u8; 32], u64)> {
-        let (time, signature) = self.challenge.split_first_chunk()?;
-        let (key, at_ms) =
-            (voters.keys.iter().find(|key| self.key == *key)?, u64::from_le_bytes(*time));
-        is_signed(key, &challenge_digest(machine, at_ms), signature).then_some((*key, at_ms))
-    }
-}
-
-fn challenge_digest(machine: &[u8; 20], at_ms: u64) -> Hash {
-    sha256(&[b"MatrixAI/heartbeat/v1", machine, &at_ms.to_le_bytes()])
 }
 
 impl SubmitReply {

@@ -23,6 +23,8 @@ pub mod endorsement;
 pub mod envelope;
 #[cfg(feature = "grpc")]
 pub mod forwarding;
+#[cfg(feature = "signing")]
+pub mod heartbeat;
 pub mod records;
 pub mod referee;
 pub mod results;

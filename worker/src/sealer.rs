@@ -66,9 +66,10 @@ impl Sealer {
         ))
     }
 
-    /// Signs the answer to a coordinator's challenge, which shows that this machine is online.
-    pub(crate) fn heartbeat(&self, challenge: Vec<u8>) -> Envelope {
-        self.signer.seal(self.cluster_id, HEARTBEAT, [0; 16], 0, challenge)
+    /// Signs the answer to a coordinator's challenge, which shows that this machine is online. The
+    /// command id binds the claim to a key exchange.
+    pub(crate) fn heartbeat(&self, id: [u8; 16], challenge: Vec<u8>) -> Envelope {
+        self.signer.seal(self.cluster_id, HEARTBEAT, id, 0, challenge)
     }
 
     /// Signs the endpoint at which this machine waits for the caller with the key `caller`.

@@ -1,5 +1,6 @@
-//! Measures the cost of idle machines, using three real coordinators and many sessions that each
-//! run the real worker agent.
+//! Measures the cost of idle machines, using real coordinators and many sessions that each run the
+//! real worker agent. There are three coordinators, or four with `--tolerate 1`, where every machine
+//! also sends heartbeats to all of them.
 //!
 //! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines,
 //! waits until the ledger counts all of them as online and their bandwidths have been recorded, and
@@ -28,7 +29,7 @@ const ONLINE: &str = "matrixai_machines{status=\"idle\"}";
 /// The metric in which a leader counts the envelopes that it has proposed.
 const ENVELOPES: &str = "matrixai_envelopes_per_entry_sum";
 /// The time within which all machines must be online and the load of joining must have subsided.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// That load has subsided when an interval has at most this many envelopes. Each bandwidth
 /// measurement is one envelope, and an idle cluster's beacon and attestations stay below the limit.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,6 +43,9 @@ struct Args {
     /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
+    /// Number of dishonest coordinators that the cluster tolerates.
+    #[arg(long, default_value_t = 0)]
+    tolerate: u32,
     /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -72,13 +76,15 @@ async fn settle(testbed: &Testbed, deadline: Instant) -> Result<()> {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let testbed =
-        Testbed::open(&program, 0, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
-    let (started, term) = (Instant::now(), testbed.term().await?);
+    let accounts = args.workers.div_ceil(MACHINES_PER_ACCOUNT);
+    let testbed = Testbed::open(&program, args.tolerate, None, accounts, 8).await?;
+    let (started, first_term) = (Instant::now(), testbed.term().await?);
     let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();
-    let all_online =
-        async || testbed.cluster.metric_sum(ONLINE).map(|online| online >= (workers * 3) as f64);
+    let coordinators = testbed.cluster.coordinators.len();
+    let all_online = async || {
+        testbed.cluster.metric_sum(ONLINE).map(|online| online >= (workers * coordinators) as f64)
+    };
     while !all_online().await? {
         if started.elapsed() > JOIN_TIMEOUT {
             return Err(format!(
@@ -92,7 +98,7 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     note(&format!("{workers} machines online after {online_after_s:.1} s"));
     settle(&testbed, started + JOIN_TIMEOUT).await?;
     note(&format!("the cluster is idle after {:.1} s", started.elapsed().as_secs_f64()));
-    let broken = fleet.broken();
+    let (broken, term) = (fleet.broken(), testbed.term().await?);
     let own = || cpu_s(std::process::id());
     let (before, own_before, since) = (testbed.cluster.cpu_s()?, own()?, Instant::now());
     tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
@@ -103,9 +109,10 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
         testbed.cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>()?;
     let all_stayed_online = all_online().await? && fleet.broken() == broken;
     let value = json!({
-        "workers": workers, "cpu_cores": rounded(cores), "rss_bytes": rss, "client_cores": rounded(own_cores),
+        "workers": workers, "coordinators": coordinators,
+        "cpu_cores": rounded(cores), "rss_bytes": rss, "client_cores": rounded(own_cores),
         "online_after_s": rounded(online_after_s), "broken_joining": broken, "broken": fleet.broken() - broken,
-        "leader_changes": testbed.term().await? - term,
+        "leader_changes_joining": term - first_term, "leader_changes": testbed.term().await? - term,
     });
     Ok((value, all_stayed_online))
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 use actix::{
     Actor, ActorContext as _, ActorFutureExt as _, Addr, AsyncContext as _, Context, Handler,
-    Running, StreamHandler, WrapFuture as _,
+    Running, SpawnHandle, StreamHandler, WrapFuture as _,
 };
 use matrixai_proto::{
     envelope::{COMMANDS, random},
@@ -32,7 +32,7 @@ use matrixai_proto::{
 use matrixai_state::ids::MachineId;
 use prost::Message as _;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -48,10 +48,14 @@ const MAILBOX: usize = 1_024;
 pub(crate) const DOWN_MAX: usize = 1_024;
 /// The interval at which a worker's session is pinged while the coordinator has few sessions.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// The maximum total ping rate over all sessions. A low rate is enough because a worker that exits
+/// The maximum total ping rate over all active sessions. A low rate is enough because a worker that exits
 /// closes its connection, so pings only detect workers that disappear without doing so.
 const PINGS_PER_S: u64 = 4_000;
-/// A session is closed when its worker has been silent for this many ping intervals.
+/// The total ping rate over all idle sessions, and the longest interval that it may cause. A session
+/// is idle if its measurements are finished and its machine has neither an assignment nor a rental.
+const IDLE_PINGS_PER_S: u64 = 500;
+const IDLE_PING_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// An active session is closed when its worker has been silent for this many ping intervals.
 const PINGS_MISSED: u32 = 6;
 /// The maximum number of one worker's envelopes being forwarded to the leader at once. Further
 /// envelopes are acknowledged without outcomes.
@@ -78,8 +82,10 @@ const MEASUREMENT_TTL_MS: u64 = 10_000;
 const PROGRESS_KEY_BYTES_MAX: usize = 256;
 
 static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
-/// The number of open sessions in this process, and the number with a bandwidth probe in progress.
+/// The number of open sessions in this process, the number of idle ones, and the number with a
+/// bandwidth probe in progress.
 static SESSIONS: AtomicU64 = AtomicU64::new(0);
+static IDLE_SESSIONS: AtomicU64 = AtomicU64::new(0);
 static ACTIVE_PROBES: AtomicU64 = AtomicU64::new(0);
 
 /// A guard that increments a counter for as long as it exists.
@@ -105,10 +111,33 @@ impl Drop for CounterGuard {
     }
 }
 
-/// Returns the current ping interval, which grows with the number of sessions.
-fn ping_interval() -> Duration {
-    let counter = SESSIONS.load(Ordering::Relaxed).saturating_mul(1_000_000) / PINGS_PER_S;
-    PING_INTERVAL_MIN.max(Duration::from_micros(counter))
+/// The schedule of a session's pings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct PingPace {
+    interval: Duration,
+    /// The silence after which either side closes the session.
+    silence: Duration,
+}
+
+impl PingPace {
+    /// Returns the current pace of an active or an idle session.
+    fn current(is_idle: bool) -> Self {
+        let idle = IDLE_SESSIONS.load(Ordering::Relaxed);
+        let active = SESSIONS.load(Ordering::Relaxed).saturating_sub(idle);
+        Self::new(active, if is_idle { idle } else { 0 })
+    }
+
+    /// Returns the pace of one of `idle` idle sessions, or of an active session if `idle` is 0. The
+    /// intervals grow with the numbers of sessions.
+    fn new(active: u64, idle: u64) -> Self {
+        let spread = |sessions: u64, per_s: u64| {
+            Duration::from_micros(sessions.saturating_mul(1_000_000) / per_s)
+        };
+        let fast = spread(active, PINGS_PER_S).max(PING_INTERVAL_MIN);
+        let interval = spread(idle, IDLE_PINGS_PER_S).min(IDLE_PING_INTERVAL_MAX).max(fast);
+        // Waiting for several of the long intervals would keep a vanished machine online for minutes.
+        Self { interval, silence: interval + (fast * (PINGS_MISSED - 1)).max(interval / 2) }
+    }
 }
 
 /// A worker's authenticated request to open a session with the coordinator.
@@ -152,6 +181,12 @@ pub(super) struct SessionActor {
     /// The bandwidth probes still to send, and the probe that was sent ahead of the latest ping.
     pending_probes: &'static [usize],
     active_probe: Option<(usize, CounterGuard)>,
+    /// The keys of the assignments that were sent and not withdrawn.
+    assigned: BTreeSet<String>,
+    /// Counts this session as idle while it is.
+    idle: Option<CounterGuard>,
+    /// The timer of the next ping.
+    timer: SpawnHandle,
     _counted: CounterGuard,
 }
 
@@ -174,13 +209,16 @@ impl SessionActor {
             opened: Some(opening.holding),
             terminated: Arc::default(),
             last_heard: Instant::now(),
-            silence_timeout: ping_interval() * PINGS_MISSED,
+            silence_timeout: PingPace::current(false).silence,
             ping: (0, None),
             round_trips_us: VecDeque::new(),
             reported_us: None,
             relays: 0,
             pending_probes: &[],
             active_probe: None,
+            assigned: BTreeSet::new(),
+            idle: None,
+            timer: SpawnHandle::default(),
             _counted: CounterGuard::new(&SESSIONS),
         }
     }
@@ -200,12 +238,19 @@ impl SessionActor {
                 session");
             return ctx.stop();
         }
-        let interval = ping_interval();
-        self.silence_timeout = interval * PINGS_MISSED;
-        ctx.run_later(interval, Self::heartbeat);
+        if self.idle.is_none() && self.has_become_idle() {
+            self.idle = Some(CounterGuard::new(&IDLE_SESSIONS));
+        }
+        let PingPace { interval, silence } = PingPace::current(self.idle.is_some());
+        self.silence_timeout = silence;
+        self.timer = ctx.run_later(interval, Self::heartbeat);
         // Only one ping is outstanding at a time, so that a late pong is not mistaken for a fast
         // one.
         if self.ping.1.is_none() {
+            // The worker has answered every ping, so a longer previous interval is not its silence.
+            if let Some(since) = Instant::now().checked_sub(interval) {
+                self.last_heard = self.last_heard.max(since);
+            }
             // The nonce is random so that a worker cannot answer in advance to fake a lower latency
             // or a higher bandwidth.
             let Ok(nonce) = random() else { return };
@@ -231,6 +276,25 @@ impl SessionActor {
                 ..Ping::default()
             };
             self.send(Down::Ping(ping), ctx);
+        }
+    }
+
+    fn has_become_idle(&self) -> bool {
+        self.assigned.is_empty()
+            && self.ping.1.is_none()
+            && self.round_trips_us.len() == ROUND_TRIPS
+            && self.pending_probes.is_empty()
+            && self.shared.stale_view().is_ok_and(|state| {
+                state.machine(self.machine).is_none_or(|row| row.agreement.is_none())
+            })
+    }
+
+    /// Makes an idle session active. If its pace was slower, it announces the shorter silence at once.
+    fn activate(&mut self, ctx: &mut Context<Self>) {
+        if self.idle.take().is_some() && self.silence_timeout > PingPace::current(false).silence {
+            ctx.cancel_future(self.timer);
+            self.last_heard = Instant::now();
+            self.heartbeat(ctx);
         }
     }
 
@@ -381,9 +445,12 @@ impl Handler<SessionMessage> for SessionActor {
     fn handle(&mut self, message: SessionMessage, ctx: &mut Context<Self>) {
         match message {
             SessionMessage::Message(ToWorker::Assign { assignment, now_ms }) => {
+                self.assigned.insert(assignment.key.clone());
                 self.send(Down::Assignment(assignments::wire(*assignment, now_ms)), ctx);
+                self.activate(ctx);
             }
             SessionMessage::Message(ToWorker::Withdraw(key)) => {
+                self.assigned.remove(&key);
                 self.send(Down::Withdraw(Withdraw { key }), ctx)
             }
             SessionMessage::Replaced => {
@@ -426,5 +493,24 @@ impl StreamHandler<Result<WorkerMessage, Status>> for SessionActor {
 
     fn finished(&mut self, ctx: &mut Context<Self>) {
         ctx.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_idle_sessions_of_a_large_network_are_pinged_rarely() {
+        let pace_ms = |active, idle| {
+            let pace = PingPace::new(active, idle);
+            (millis(pace.interval), millis(pace.silence))
+        };
+        assert_eq!(pace_ms(2_000, 0), (500, 3_000));
+        assert_eq!(pace_ms(10, 250), (500, 3_000));
+        assert_eq!(pace_ms(8_000, 0), (2_000, 12_000));
+        assert_eq!(pace_ms(8_000, 10), (2_000, 12_000));
+        assert_eq!(pace_ms(10, 25_000), (50_000, 75_000));
+        assert_eq!(pace_ms(10, 100_000), (60_000, 90_000));
     }
 }

@@ -7,14 +7,14 @@
 //! The thread that runs this code also sends Raft's heartbeats, so it must never visit all machines at
 //! once. Both the session lists and the liveness checks go through them in slices, in order of id.
 
-use matrixai_proto::v1::{MachineLost, MachineOnline, command::Kind};
+use matrixai_proto::{
+    heartbeat::{self, Heartbeat},
+    v1::{MachineLost, MachineOnline, command::Kind},
+};
 use matrixai_state::{State, ids::MachineId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::{
-        Bound::{self, Excluded, Included, Unbounded},
-        RangeBounds as _,
-    },
+    ops::Bound::{self, Excluded, Included, Unbounded},
 };
 
 /// The minimum interval between broadcasts of a coordinator's session list, in milliseconds.
@@ -29,8 +29,8 @@ const LISTS_MISSED: u64 = 4;
 const ROUND_TRIP_FACTOR: u64 = 2;
 const ROUND_TRIP_STEP_US: u64 = 1_000;
 
-/// The time for which a heartbeat keeps a machine online. Workers send one every half second.
-const HEARTBEAT_VALID_MS: u64 = 1_500;
+/// The number of heartbeat senders that each check looks up, to drop those that have left the network.
+const PRUNED_MAX: usize = 100;
 /// The interval at which a coordinator repeats observations on which the ledger has not acted.
 const REPORT_INTERVAL_MS: u64 = 1_000;
 
@@ -78,7 +78,10 @@ pub(super) struct Liveness {
     checked_to: Option<MachineId>,
     reported_at: Option<u64>,
     /// The machines that send heartbeats. Another coordinator's word does not keep these online.
+    /// A lost machine stays in the set, because that word could otherwise bring it back.
     direct: BTreeSet<MachineId>,
+    /// The machine after which the next pruning of `direct` begins.
+    pruned_to: Option<MachineId>,
     /// The ledger time of the last locally applied entry that was proposed by another leader
     /// process, in milliseconds.
     inherited_ms: u64,
@@ -86,13 +89,25 @@ pub(super) struct Liveness {
     first_own_entry_ms: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct LastSeen {
     at: u64,
     /// The time until which the last report of its worker session keeps the machine counted as
     /// online.
     until: u64,
     round_trip_us: u64,
+    /// Whether the machine is in [`Liveness::direct`], which saves a lookup for each reported session.
+    is_direct: bool,
+    /// The ledger time at which the machine was last granted a pause of its heartbeats.
+    paused_ms: Option<u64>,
+}
+
+impl LastSeen {
+    /// Keeps the machine online for `for_ms`, but at least for the minimum validity.
+    fn extend(&mut self, for_ms: u64, now: u64) {
+        self.at = now;
+        self.until = self.until.max(now.saturating_add(for_ms.max(validity_ms(0))));
+    }
 }
 
 impl Liveness {
@@ -107,6 +122,7 @@ impl Liveness {
             checked_to: None,
             reported_at: None,
             direct: BTreeSet::new(),
+            pruned_to: None,
             inherited_ms,
             first_own_entry_ms: None,
         }
@@ -137,9 +153,9 @@ impl Liveness {
         for_ms: u64,
         now: u64,
     ) {
-        let until = now.saturating_add(for_ms.max(validity_ms(0)));
-        let known = self.seen.get(&machine).map_or(0, |seen| seen.until);
-        self.seen.insert(machine, LastSeen { at: now, until: until.max(known), round_trip_us });
+        let seen = self.last_seen(machine);
+        seen.round_trip_us = round_trip_us;
+        seen.extend(for_ms, now);
     }
 
     /// Records a session that another coordinator reports, like [`Liveness::record_session`].
@@ -150,23 +166,36 @@ impl Liveness {
         for_ms: u64,
         now: u64,
     ) {
-        if !self.direct.contains(&machine) {
-            self.record_session(machine, round_trip_us, for_ms, now);
-        } else if let Some(seen) = self.seen.get_mut(&machine) {
+        if let Some(seen) = self.seen.get_mut(&machine) {
             seen.round_trip_us = round_trip_us;
+            if !seen.is_direct {
+                seen.extend(for_ms, now);
+            }
+        } else if !self.direct.contains(&machine) {
+            self.record_session(machine, round_trip_us, for_ms, now);
         }
     }
 
     /// Records that a machine has answered this coordinator's challenge.
-    pub(super) fn record_heartbeat(&mut self, machine: MachineId, now: u64) {
+    pub(super) fn record_heartbeat(&mut self, machine: MachineId, beat: Heartbeat, now: u64) {
         let is_first = self.direct.insert(machine);
-        let known = self.seen.get_mut(&machine);
-        let round_trip_us = known.as_ref().map_or(0, |seen| seen.round_trip_us);
-        if let Some(seen) = known.filter(|_| is_first) {
-            // Another coordinator may have promised any time.
-            seen.until = now;
+        let seen = self.last_seen(machine);
+        // A busy heartbeat ends a pause only if it was made after that pause was granted. Otherwise a
+        // dishonest coordinator could replay one, and so have a pausing machine declared lost.
+        let ends_pause = beat.is_busy && seen.paused_ms.is_some_and(|at| beat.challenge_ms > at);
+        // Before the first heartbeat, another coordinator may have promised any time.
+        if is_first || ends_pause {
+            (seen.until, seen.paused_ms, seen.is_direct) = (now, None, true);
         }
-        self.record_session(machine, round_trip_us, HEARTBEAT_VALID_MS, now);
+        if beat.pause_ms > 0 {
+            seen.paused_ms = seen.paused_ms.max(Some(beat.replied_ms));
+        }
+        seen.extend(heartbeat::validity_ms(beat.pause_ms), now);
+    }
+
+    fn last_seen(&mut self, machine: MachineId) -> &mut LastSeen {
+        let new = || LastSeen { is_direct: self.direct.contains(&machine), ..LastSeen::default() };
+        self.seen.entry(machine).or_insert_with(new)
     }
 
     /// Returns whether a coordinator that shares the decisions may report again. Only a new pass can
@@ -190,7 +219,7 @@ impl Liveness {
     pub(super) fn next_slice(&self, state: &State) -> Slice {
         let rest = after(self.checked_to);
         let reported = self.seen.range(rest).map(|(id, _)| *id).nth(SLICE_MAX - 1);
-        let online = online_in(state, rest).nth(SLICE_MAX - 1);
+        let online = state.online_machines_in(rest).nth(SLICE_MAX - 1);
         (rest.0, reported.into_iter().chain(online).min().map_or(Unbounded, Included))
     }
 
@@ -248,7 +277,7 @@ impl Liveness {
             // nobody could while there was no leader. After an outage of all coordinators, a
             // machine that has not reconnected therefore counts as lost since the outage began.
             let unheard_ms = ledger_ms.saturating_sub(self.inherited_ms).max(self.timeout_ms);
-            let gone = online_in(state, slice).filter_map(|id| {
+            let gone = state.online_machines_in(slice).filter_map(|id| {
                 let Some(seen) = self.seen.get(&id) else {
                     return Some(LivenessChange::Lost(id, unheard_ms));
                 };
@@ -273,6 +302,19 @@ impl Liveness {
             !fresh && state.machine(*id).is_none_or(|row| !row.online)
         };
         self.seen.extract_if(slice, is_gone).for_each(drop);
+        self.prune_direct(|id| state.machine(id).is_some_and(|row| !row.revoked));
+    }
+
+    /// Drops the next few heartbeat senders that are forgotten and no longer enrolled.
+    fn prune_direct(&mut self, is_enrolled: impl Fn(MachineId) -> bool) {
+        let next: Vec<MachineId> =
+            self.direct.range(after(self.pruned_to)).take(PRUNED_MAX).copied().collect();
+        self.pruned_to = next.get(PRUNED_MAX - 1).copied();
+        for id in next {
+            if !self.seen.contains_key(&id) && !is_enrolled(id) {
+                self.direct.remove(&id);
+            }
+        }
     }
 }
 
@@ -287,7 +329,68 @@ fn after(machine: Option<MachineId>) -> Slice {
     (machine.map_or(Unbounded, Excluded), Unbounded)
 }
 
-fn online_in(state: &State, slice: Slice) -> impl Iterator<Item = MachineId> {
-    let is_outside = move |id: &MachineId| !slice.contains(id);
-    state.online_machines().skip_while(is_outside).take_while(move |id| !is_outside(id))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: MachineId = MachineId([1; 20]);
+
+    /// Records a heartbeat while the monotonic and the ledger time are both `now`, and returns the
+    /// time until which the machine then counts as online.
+    fn beat(
+        liveness: &mut Liveness,
+        challenge_ms: u64,
+        pause_ms: u64,
+        is_busy: bool,
+        now: u64,
+    ) -> u64 {
+        let heartbeat = Heartbeat { challenge_ms, replied_ms: now, pause_ms, is_busy };
+        liveness.record_heartbeat(MACHINE, heartbeat, now);
+        liveness.seen[&MACHINE].until
+    }
+
+    #[test]
+    fn a_heartbeat_is_valid_for_its_pause_and_a_margin() {
+        let mut liveness = Liveness::new(3_000, 0);
+        assert_eq!(beat(&mut liveness, 500, 0, false, 1_000), 2_500);
+        assert_eq!(beat(&mut liveness, 1_000, 60_000, false, 1_500), 71_500);
+    }
+
+    #[test]
+    fn only_a_busy_heartbeat_that_follows_a_pause_shortens_it() {
+        let mut liveness = Liveness::new(3_000, 0);
+        assert_eq!(beat(&mut liveness, 500, 60_000, false, 1_000), 71_000);
+        // A dishonest coordinator may have obtained or delayed each of these two.
+        assert_eq!(beat(&mut liveness, 1_500, 0, false, 2_000), 71_000);
+        assert_eq!(beat(&mut liveness, 1_000, 0, true, 2_000), 71_000);
+        assert_eq!(beat(&mut liveness, 2_000, 0, true, 2_500), 4_000);
+    }
+
+    #[test]
+    fn reports_do_not_keep_a_machine_online_that_sends_heartbeats() {
+        let mut liveness = Liveness::new(3_000, 0);
+        liveness.record_report(MACHINE, 400, 1_000_000, 0);
+        assert_eq!(beat(&mut liveness, 500, 0, false, 1_000), 2_500);
+        liveness.record_report(MACHINE, 900, 1_000_000, 2_000);
+        let seen = liveness.seen[&MACHINE];
+        assert_eq!((seen.until, seen.round_trip_us), (2_500, 900));
+
+        // The same holds after the machine has been lost and forgotten.
+        liveness.seen.clear();
+        liveness.record_report(MACHINE, 400, 1_000_000, 9_000);
+        assert_eq!(liveness.len(), 0);
+        liveness.record_session(MACHINE, 400, 0, 9_000);
+        liveness.record_report(MACHINE, 400, 1_000_000, 9_000);
+        assert_eq!(liveness.seen[&MACHINE].until, 10_000);
+    }
+
+    #[test]
+    fn departed_machines_leave_the_set_of_heartbeat_senders() {
+        let mut liveness = Liveness::new(3_000, 0);
+        liveness.direct = (0..250).map(|number| MachineId([number; 20])).collect();
+        for remaining in [200, 150, 125, 125] {
+            liveness.prune_direct(|machine| machine.0[0].is_multiple_of(2));
+            assert_eq!(liveness.direct.len(), remaining);
+        }
+    }
 }

@@ -9,6 +9,7 @@ use crate::{
 use matrixai_consensus::{MemberChange, Members, Progress};
 use matrixai_proto::{
     envelope::Signer,
+    heartbeat::Heartbeat,
     v1::{Envelope, PeerStatus},
 };
 use matrixai_state::{
@@ -85,10 +86,8 @@ pub enum Event {
         session: SessionId,
         round_trip_us: u64,
     },
-    /// A machine has answered this coordinator's challenge.
-    Heartbeat {
-        machine: MachineId,
-    },
+    /// Machines have answered this coordinator's challenges.
+    Heartbeats(Vec<(MachineId, Heartbeat)>),
     SessionClosed {
         session: SessionId,
     },

@@ -2,17 +2,16 @@
 //! caller needs to reach only one coordinator and believes none.
 
 use super::{accounts, assignments, convert, forwarding, streams};
-use crate::{core::Event, ingress, records::Reader, shared::Shared};
+use crate::{ingress, records::Reader, shared::Shared};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::{
     endorsement::{Endorsements, NONCE_BYTES_MAX, QUERIES_MAX, REPLY_BYTES_MAX},
-    envelope::{self, HEARTBEAT},
     v1::{
         self, EndorseReply, EndorseRequest, Endorsement, query::Kind, witness_client::WitnessClient,
     },
 };
 use matrixai_state::{
-    Assignment, Signer, State,
+    Assignment, State,
     ids::{JobId, MachineId},
 };
 use prost::Message as _;
@@ -22,9 +21,6 @@ use tonic::{Request, Status};
 
 /// The time that the other voters have to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time for which a challenge can be answered, in ms. A coordinator that relays a dead machine's last
-/// heartbeats keeps it online no longer than this.
-const CHALLENGE_MS: u64 = 3_000;
 /// The error of a time that is still confirmed, in ms. The state of an idle cluster is half a minute old.
 const TIME_ERROR_MS_MAX: u64 = 120_000;
 
@@ -171,41 +167,5 @@ fn answer(
                     .into_bytes()
             })
         }
-    })
-}
-
-/// Counts a machine as online if it has answered this coordinator's recent challenge.
-pub(super) fn heartbeat(
-    shared: &Shared,
-    claim: Option<&v1::Envelope>,
-) -> Result<v1::HeartbeatReply, Status> {
-    let (state, running) = (shared.stale_view()?, shared.running()?);
-    let is_signed = |of: &&v1::Envelope| {
-        of.method == HEARTBEAT
-            && of.cluster_id == state.cluster_id()
-            && envelope::verify(of).is_ok()
-    };
-    let claim = claim
-        .filter(is_signed)
-        .ok_or_else(|| Status::unauthenticated("a heartbeat needs a signed claim"))?;
-    let Some(Signer::Machine(machine, _)) =
-        claim.key.as_slice().try_into().ok().and_then(|key| state.key_role(&key))
-    else {
-        return Err(Status::permission_denied("only an enrolled machine can send heartbeats"));
-    };
-    let challenge =
-        |at_ms: u64| v1::HeartbeatReply::challenge(shared.node_signer(), &machine.0, at_ms);
-    let now_ms = running.status.borrow().ledger_ms;
-    let issued_ms = claim.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-    if issued_ms.is_some_and(|at_ms| {
-        now_ms.saturating_sub(at_ms) <= CHALLENGE_MS && claim.payload == challenge(at_ms)
-    }) {
-        running.replica.notify(Event::Heartbeat { machine })?;
-    }
-    let assignments = state.assignments(machine).into_iter().map(|of| of.key).collect();
-    Ok(v1::HeartbeatReply {
-        challenge: challenge(now_ms),
-        assignments,
-        key: shared.node_signer().public_key().to_vec(),
     })
 }

@@ -1,7 +1,7 @@
 //! The `Witness` service, in which this coordinator signs log entries, the outcomes of their
 //! envelopes, and answers about the state.
 
-use super::{authorisations, cluster::ClusterService, endorsements};
+use super::{authorisations, cluster::ClusterService, endorsements, heartbeats::Heartbeats};
 use crate::{shared::Shared, witness::statement};
 use matrixai_proto::v1::{
     AcknowledgeRequest, Acknowledgement, EndorseReply, EndorseRequest, ExportLogRequest,
@@ -10,7 +10,7 @@ use matrixai_proto::v1::{
     cluster_server::Cluster as _, witness_server::Witness,
 };
 use matrixai_proto::v1::{GetOwnershipReply, GetOwnershipRequest};
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 #[derive(Debug)]
 pub(crate) struct WitnessService {
     pub(crate) shared: Shared,
+    pub(crate) heartbeats: Arc<Heartbeats>,
 }
 
 #[tonic::async_trait]
@@ -77,7 +78,7 @@ impl Witness for WitnessService {
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatReply>, Status> {
-        endorsements::heartbeat(&self.shared, request.get_ref().claim.as_ref()).map(Response::new)
+        self.heartbeats.answer(&self.shared, request.get_ref()).map(Response::new)
     }
 
     async fn get_ownership(

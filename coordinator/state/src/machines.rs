@@ -3,6 +3,7 @@
 
 mod explain;
 mod observations;
+mod online;
 pub(crate) mod pause;
 pub(crate) mod presence;
 pub(crate) mod qualities;
