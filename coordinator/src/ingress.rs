@@ -7,7 +7,7 @@ use crate::{
     admission::NotAdmitted,
     core::PeerRefusal,
     directory::Directory,
-    records::named_jobs::{absent_from_market, named_jobs},
+    records::named_jobs::{absent_from_market, named_jobs, returning_machine},
     state_machine::{Owner, owner},
 };
 use matrixai_proto::{
@@ -20,7 +20,7 @@ use matrixai_proto::{
 use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN, has_consented};
 use matrixai_state::{
     Outcome, Refusal, State, decode,
-    ids::{AccountId, Hash, JobId, Key},
+    ids::{AccountId, Hash, JobId, Key, MachineId},
     outcome::Detail,
     unknown_signers::RequestBound,
 };
@@ -72,6 +72,8 @@ pub(crate) struct Contents {
     pub(crate) jobs: BTreeSet<JobId>,
     /// The offer or agreement of the only command if it may have retired, and the refusal if it has.
     pub(crate) ended: Option<([u8; 20], Refusal)>,
+    /// The signing machine, if it returns from retirement and its envelope is still in a record.
+    pub(crate) returning: Option<MachineId>,
 }
 
 /// The reason that the coordinator answers a signed envelope itself instead of proposing it to the
@@ -216,7 +218,8 @@ fn check_commands(envelope: &Envelope, state: &State) -> Result<Contents, Reject
         }
         _ => None,
     };
-    Ok(Contents { commands: batch.commands.len(), jobs: jobs.collect(), ended })
+    let returning = returning_machine(state, &envelope.key, &batch.commands);
+    Ok(Contents { commands: batch.commands.len(), jobs: jobs.collect(), ended, returning })
 }
 
 /// Decodes an envelope's commands with a memory limit, because anyone with a key can sign one.

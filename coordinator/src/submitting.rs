@@ -161,7 +161,8 @@ fn admit_known(
             && shared.running().is_ok_and(|of| of.status.borrow().leader != of.node)
     };
     let is_resident = |job: &JobId| !state.needs_recall(*job, shared.ledger_ms(state));
-    if contents.ended.is_none() && contents.jobs.iter().all(is_resident) || is_redirected() {
+    let is_plain = contents.ended.is_none() && contents.returning.is_none();
+    if is_plain && contents.jobs.iter().all(is_resident) || is_redirected() {
         return accept(envelope, waiter);
     }
     tokio::spawn(submit_after_recall(shared.clone(), (envelope, waiter), key, contents));
@@ -173,12 +174,13 @@ fn submit_after_recall(
     shared: Shared,
     (envelope, waiter): (Envelope, Waiter),
     key: Key,
-    Contents { commands, jobs, ended }: Contents,
+    Contents { commands, jobs, ended, returning }: Contents,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let prepared = match ended {
-            Some(ended) => recall::refuse_if_retired(&shared, ended).await,
-            None => recall::prepare(&shared, (key, commands), jobs).await,
+        let prepared = match (ended, returning) {
+            (Some(ended), _) => recall::refuse_if_retired(&shared, ended).await,
+            (None, Some(machine)) => recall::prepare_machine(&shared, key, machine).await,
+            (None, None) => recall::prepare(&shared, (key, commands), jobs).await,
         };
         match (prepared, shared.running()) {
             (Ok(()), Ok(running)) => {

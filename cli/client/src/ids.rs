@@ -90,6 +90,9 @@ impl Client {
         if kind.is_job() {
             return self.resolve_job(kind, text, signer).await;
         }
+        if kind == IdKind::Machine {
+            return unique_match(kind, text, self.machines_with_prefix(text).await?);
+        }
         // An offer or a rental that is still open may be older than the first page of all of them.
         let open = match kind {
             IdKind::Offer => self.list_offers(false).await?.into_iter().map(|row| row.id).collect(),
@@ -103,6 +106,18 @@ impl Client {
             return Ok(id);
         }
         unique_match(kind, text, list_ids(self, kind, signer).await?)
+    }
+
+    /// Returns enough ids of machines to decide whether exactly one begins with these digits.
+    async fn machines_with_prefix(&self, digits: &str) -> Result<Vec<Vec<u8>>> {
+        let request =
+            v1::FindIdRequest { kind: "machine".into(), digits: digits.into(), owner: Vec::new() };
+        match ask!(self, cluster_client::ClusterClient.find_id, request) {
+            Err(error) if error.name() == "unimplemented" => {
+                list_ids(self, IdKind::Machine, None).await
+            }
+            reply => Ok(reply?.ids),
+        }
     }
 
     /// Resolves a job's name, or else a prefix of its id.

@@ -90,7 +90,10 @@ pub(crate) async fn stop_if_unfilled(buyer: &Buyer, id: &[u8]) -> Result<bool> {
         let job = buyer.client.job(id).await?;
         // The account's other machines may answer without any rental.
         let has_begun = job.array.as_ref().is_some_and(|array| array.leased > 0 || array.done > 0);
-        if has_begun || !JobState::of(&job).is_open() || buyer.rentals().await?.contains_key(id) {
+        if has_begun
+            || !JobState::of(&job).is_open()
+            || buyer.rentals(&[id.to_vec()]).await?.contains_key(id)
+        {
             return Ok(false);
         }
         if Instant::now() >= deadline {

@@ -402,9 +402,12 @@ impl Buyer {
         client.download(&client.mask().removed(custody.bundle)).await
     }
 
-    /// Returns the agreements of the account's jobs, including closed ones, by job.
-    pub(crate) async fn rentals(&self) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
-        matrixai_client::market::rentals_by_job(&self.client, &self.account).await
+    /// Returns the agreements of these jobs, including closed ones, by job.
+    pub(crate) async fn rentals(
+        &self,
+        jobs: &[Vec<u8>],
+    ) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
+        matrixai_client::market::rentals_by_job(&self.client, &self.account, jobs).await
     }
 
     /// Returns what these jobs' royalties have cost or still reserve, in minor units including fees,
@@ -427,14 +430,14 @@ impl Buyer {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn committed(&self, jobs: &[Vec<u8>]) -> Result<u128> {
-        let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
+        let (rentals, fee_bp) = (self.rentals(jobs).await?, self.client.policy().await?.fee_bp);
         Ok(jobs.iter().filter_map(|job| rentals.get(job)).map(|of| rent_of(of, fee_bp)).sum())
     }
 
     /// Returns the time until any rent of these jobs is next paid out, in seconds, or `None` if no
     /// payment is pending. A machine's answers can be challenged only while some of its rent is locked.
     pub(crate) async fn challenge_s(&self, jobs: &[Vec<u8>]) -> Result<Option<u64>> {
-        let rentals = self.rentals().await?;
+        let rentals = self.rentals(jobs).await?;
         let of_jobs = jobs.iter().filter_map(|job| rentals.get(job)).flatten();
         let payments = of_jobs.map(|rental| rental.pay_ms).filter(|pay_ms| *pay_ms > 0);
         let Some(pay_ms) = payments.min() else { return Ok(None) };

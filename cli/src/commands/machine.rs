@@ -82,15 +82,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
 
 async fn list_own(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let request = v1::ListMachinesRequest {
-        owner: client.own_account(&context.signer()?).await?,
-        ..Default::default()
-    };
-    let machines =
-        ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    let owner = client.own_account(&context.signer()?).await?;
+    let machines = client.machines_of(owner.clone()).await?;
     list::show(context, &machines, &client.list_offers(false).await?);
     // An older cluster has no disputes.
-    let of_owner = v1::ListDisputesRequest { account: request.owner.clone(), ..Default::default() };
+    let of_owner = v1::ListDisputesRequest { account: owner, ..Default::default() };
     let disputes = client.disputes(of_owner).await.unwrap_or_default();
     for line in machines.iter().flat_map(|machine| describe_disputes(machine, &disputes)) {
         output::note(&line);

@@ -264,13 +264,14 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
 async fn offers(context: &CliContext, mine: bool, all: bool, cursor: Vec<u8>) -> Result<()> {
     let v1::ListOffersReply { offers, next_cursor } = if mine && !all {
         v1::ListOffersReply { offers: own_offers(context).await?, next_cursor: Vec::new() }
+    } else if !all {
+        let offers = context.client().await?.list_offers(false).await?;
+        v1::ListOffersReply { offers, next_cursor: Vec::new() }
     } else {
         let client = context.client().await?;
         let owner = if mine { client.own_account(&context.signer()?).await? } else { Vec::new() };
         let page = client.offers_page(owner, all, cursor).await?;
-        if all {
-            paging::warn_if_incomplete(&client).await;
-        }
+        paging::warn_if_incomplete(&client).await;
         page
     };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();

@@ -341,12 +341,8 @@ async fn list(context: &CliContext, everybody: bool, all: bool, cursor: Vec<u8>)
         true => Vec::new(),
         false => client.own_account(&context.signer()?).await?,
     };
-    let request = v1::ListOrdersRequest { account, all, cursor, limit: 0 };
-    let mut reply = ask!(client, market_client::MarketClient.list_orders, request.clone())?;
-    if !request.cursor.is_empty() {
-        // The first page has listed the waiting orders.
-        reply.orders.clear();
-    }
+    let request = v1::ListOrdersRequest { account, all, cursor, ..Default::default() };
+    let reply = client.orders_page(request).await?;
     let offline = offline_machines(&client, &reply.agreements).await?;
     let is_offline = |row: &v1::Agreement| is_active(row) && offline.contains(&row.machine);
     let agreement = |row: &v1::Agreement| {

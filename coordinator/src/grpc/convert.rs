@@ -34,7 +34,7 @@ pub(crate) use economy::economy;
 pub(crate) use ids::ids;
 pub(crate) use job_list::job_list;
 pub(crate) use jobs::AnyJob;
-pub(crate) use machines::{fill_measured_times, machine_list};
+pub(crate) use machines::{fill_measured_times, machine_list, machine_page};
 pub(crate) use market::{
     explained_machine, explanation, listing, offer_list, offers, orders, outlook, suggestion,
     trades,

@@ -71,10 +71,8 @@ impl Market for MarketService {
         request: Request<ListMachinesRequest>,
     ) -> Result<Response<ListMachinesReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let ListMachinesRequest { owner, per_page, page } = request.into_inner();
-        let owner = convert::optional_id("owner", &owner)?;
-        query_blocking(state, move |state| convert::machine_list(state, owner, (page, per_page)))
-            .await
+        query_blocking(state, move |state| convert::machine_page(state, request.get_ref()))
+            .await?
             .map(Response::new)
     }
 
@@ -82,8 +80,16 @@ impl Market for MarketService {
         &self,
         request: Request<ExplainMachineRequest>,
     ) -> Result<Response<ExplainMachineReply>, Status> {
-        let state = self.shared.view_for(request.metadata()).await?;
+        let mut state = self.shared.view_for(request.metadata()).await?;
         let id = MachineId(convert::id("machine", &request.into_inner().machine)?);
+        if state.machine_record(id).is_some() {
+            let restore = move |reader: &Reader<'_>| {
+                let mut copy = reader.view().clone();
+                reader.restore_machine(&mut copy, id)?;
+                Ok(Arc::new(copy))
+            };
+            state = self.shared.read_records(state, restore).await?;
+        }
         let row = state.machine(id).ok_or_else(|| convert::unknown("machine", &id))?;
         let done_e6 = self.shared.live().progress(id).map(|task| task.done_e6);
         let mut reply = ExplainMachineReply { done_e6, ..convert::explained_machine(&state, row) };

@@ -201,9 +201,12 @@ fn of_record(record: &v1::Record, position: u64, keys: &mut Vec<Key>) -> Result<
         RecordKind::Amendment => Some(lookup(Lookup::Amendment, id)),
         RecordKind::Block => Some(lookup(Lookup::Block, id)),
         RecordKind::Volume => Some(lookup(Lookup::Volume, id)),
-        RecordKind::Part | RecordKind::Offer | RecordKind::Agreement | RecordKind::Unspecified => {
-            None
-        }
+        // The state keeps the position of a machine's record.
+        RecordKind::Machine
+        | RecordKind::Part
+        | RecordKind::Offer
+        | RecordKind::Agreement
+        | RecordKind::Unspecified => None,
     });
     if let Some(v1::JobSummary { name, state, submitted_ms, index, .. }) = &record.job {
         let order = Order::new(*submitted_ms, *index, &id);

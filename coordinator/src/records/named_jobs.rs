@@ -3,7 +3,7 @@
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Refusal, State,
-    ids::{AgreementId, JobId, OfferId},
+    ids::{AgreementId, JobId, MachineId, OfferId},
 };
 
 /// Returns the jobs that a command of an account names, and whose rows it reads.
@@ -50,6 +50,18 @@ pub(crate) fn absent_from_market(state: &State, kind: &Kind) -> Option<([u8; 20]
         }
         _ => None,
     }
+}
+
+/// Returns the machine that has signed these commands if they declare its capacity, and a `Recall` has to
+/// restore its envelope first. A worker declares its capacity in every session.
+pub(crate) fn returning_machine(
+    state: &State,
+    key: &[u8],
+    commands: &[v1::Command],
+) -> Option<MachineId> {
+    commands.iter().find(|command| matches!(command.kind, Some(Kind::DeclareCapacity(_))))?;
+    let machine = MachineId::of_key(state.cluster_id(), key.try_into().ok()?);
+    state.retired_envelope(machine).map(|_| machine)
 }
 
 fn job_ids<'a>(ids: impl Iterator<Item = &'a Vec<u8>>) -> Vec<JobId> {

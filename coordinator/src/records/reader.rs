@@ -9,7 +9,7 @@ use super::{
 use matrixai_proto::v1::{self, RecordKind};
 use matrixai_state::{
     State,
-    ids::{AccountId, JobId},
+    ids::{AccountId, JobId, MachineId},
     records::{self, Content, TILE_RECORDS, Tile},
 };
 use prost::Message as _;
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
         Ok(self.records_at(position)?.iter().try_for_each(|(_, record)| state.restore(record))?)
     }
 
-    /// Adds the rows of a retired block or of a deleted volume to `state`, if it has a record.
+    /// Adds the rows of a retired block, volume, offer or agreement to `state`, if it has a record.
     pub(crate) fn restore(
         &self,
         state: &mut State,
@@ -155,6 +155,19 @@ impl<'a> Reader<'a> {
     ) -> Result<(), RecordError> {
         let Some(position) = self.newest(kind, id)? else { return self.check_absence() };
         Ok(self.with_parts(position)?.iter().try_for_each(|(_, record)| state.restore(record))?)
+    }
+
+    /// Adds the rows of a machine that has retired and has not returned to `state`. The machine's main row
+    /// is in the view, so a lost record is no error.
+    pub(crate) fn restore_machine(
+        &self,
+        state: &mut State,
+        machine: MachineId,
+    ) -> Result<(), RecordError> {
+        match self.view.machine_record(machine).map(|position| self.record(position)) {
+            None | Some(Err(RecordError::Lost)) => Ok(()),
+            Some(record) => Ok(state.restore(&record?)?),
+        }
     }
 
     /// Returns a retired job's newest amendment, its first record and its parts, in that order. The list

@@ -1,5 +1,6 @@
 //! Puts a `Recall` into the log before an envelope that names a job which has retired, or may do so
-//! before the envelope is applied. Clients know nothing of this.
+//! before the envelope is applied, and before the declaration of a machine that returns from retirement.
+//! Clients and workers know nothing of this.
 
 use super::{error::RecordError, keys::Lookup, reader::Reader};
 use crate::{findings, ingress::Rejection, shared::Shared};
@@ -9,7 +10,7 @@ use matrixai_proto::{
 };
 use matrixai_state::{
     Refusal,
-    ids::{AccountId, JobId, Key},
+    ids::{AccountId, JobId, Key, MachineId},
     records::{self, Content},
 };
 use prost::Message as _;
@@ -80,6 +81,43 @@ pub(crate) async fn prepare(
     Err(Rejection::Busy(Status::unavailable("an old job could not be restored: try again shortly")))
 }
 
+/// Restores the envelope that names the owner of a returning machine, whose key this is.
+///
+/// # Errors
+/// Returns the reason that the machine's declaration must not be proposed yet.
+pub(crate) async fn prepare_machine(
+    shared: &Shared,
+    key: Key,
+    machine: MachineId,
+) -> Result<(), Rejection> {
+    let view = shared.view().await.map_err(Rejection::Busy)?;
+    let built =
+        shared.read_records(view.clone(), move |reader| Ok(build_machine(reader, machine)?));
+    let Some(recall) = built.await.map_err(Rejection::Busy)? else { return Ok(()) };
+    let bytes = recall.encoded_len();
+    shared.log_budget().charge_recalls(&view, &key, bytes).map_err(Rejection::Refused)?;
+    if submit(shared, vec![recall]).await.map_err(Rejection::Busy)? {
+        return Ok(());
+    }
+    let reason = "the machine's record could not be restored: try again shortly";
+    Err(Rejection::Busy(Status::unavailable(reason)))
+}
+
+/// Builds the command that restores a machine's envelope, unless the state has it or its record is lost.
+/// A machine works without its envelope, but gets no encrypted jobs until its owner confirms it again.
+pub(super) fn build_machine(
+    reader: &Reader<'_>,
+    machine: MachineId,
+) -> Result<Option<v1::Recall>, RecordError> {
+    let view = reader.view();
+    let Some(position) = view.retired_envelope(machine) else { return Ok(None) };
+    let records = match reader.prove(position) {
+        Err(RecordError::Lost) => return Ok(None),
+        proven => vec![proven?],
+    };
+    Ok(Some(v1::Recall { id: machine.0.into(), end: view.records_end(), records }))
+}
+
 /// Refuses a command on an offer or agreement that has retired. No recall is needed, because the command
 /// could not succeed.
 ///
@@ -115,7 +153,7 @@ pub(super) fn build(
 ) -> Result<Recalls, RecordError> {
     let (view, mut recalls) = (reader.view(), Recalls::default());
     for job in jobs {
-        let recall = |records| v1::Recall { job: job.0.into(), end: view.records_end(), records };
+        let recall = |records| v1::Recall { id: job.0.into(), end: view.records_end(), records };
         if view.is_resident(*job) {
             recalls
                 .commands

@@ -4,6 +4,7 @@
 use super::{
     error::RecordError,
     keys::{KEY_BYTES, Key},
+    named_jobs::returning_machine,
     recall,
     run::Run,
     store::RecordStore,
@@ -17,8 +18,8 @@ use matrixai_proto::v1::{self, admin_action, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{
     Outcome, State,
-    ids::{AccountId, JobId},
-    records::{TILE_RECORDS, Tile},
+    ids::{AccountId, JobId, MachineId},
+    records::{MACHINE_ABSENCE_MS, TILE_RECORDS, Tile},
 };
 use prost::Message as _;
 use std::{
@@ -516,4 +517,69 @@ fn no_mutation_of_a_file_or_of_a_tile_from_a_peer_panics_or_passes() {
             "seed {seed}"
         );
     }
+}
+
+#[test]
+fn a_retired_machine_is_shown_and_recalled_from_its_record() {
+    let mut chain = Chain::new();
+    let inventory = Some(v1::Inventory { cores: 2, ram_bytes: 1 << 30, ..Default::default() });
+    let enrol = v1::EnrolMachine { machine_key: vec![4; 32], possession: vec![0; 64], inventory };
+    let machine = MachineId(chain.apply(BOB, vec![Kind::EnrolMachine(enrol)])[0].0);
+    let declared = v1::DeclareCapacity { cores: 2, programs: "owner".into(), ..Default::default() };
+    chain.apply([4; 32], vec![Kind::DeclareCapacity(declared.clone())]);
+    let entry = v1::LogEntry {
+        now_ms: chain.state.now_ms() + MACHINE_ABSENCE_MS,
+        rules_version: matrixai_state::rules::NEWEST,
+        envelopes: Vec::new(),
+    };
+    chain.state.apply(chain.state.index() + 1, &entry.encode_to_vec());
+    let commands = [v1::Command { kind: Some(Kind::DeclareCapacity(declared)) }];
+    assert_eq!(returning_machine(&chain.state, &[4; 32], &commands), Some(machine));
+
+    let dir = TempDir::new().unwrap();
+    let (store, view) = (Opened::with(dir.path(), &chain), chain.state.clone());
+    let mut shown = view.clone();
+    store.reader(&view).restore_machine(&mut shown, machine).unwrap();
+    assert!(view.capacity(machine).is_none() && shown.capacity(machine).is_some());
+    let recall = recall::build_machine(&store.reader(&view), machine).unwrap().unwrap();
+    chain.apply(NODE, vec![Kind::Recall(recall)]);
+    assert!(chain.state.authorisations(machine.0).next().is_some());
+    assert_eq!(returning_machine(&chain.state, &[4; 32], &commands), None);
+}
+
+#[test]
+fn waiting_orders_have_a_cursor_and_a_filter_by_job() {
+    let order = |price: u32| v1::PlaceOrder {
+        machines: 1,
+        price_limit: price.to_string(),
+        total_limit: "10".into(),
+        duration_s: 60,
+        expires_ms: 60_000,
+        ..Default::default()
+    };
+    let (program, rent) = (Some(v1::Program::default()), Some(order(2)));
+    let array =
+        v1::SubmitArray { name: "job".into(), tasks: 1, program, rent, ..Default::default() };
+    let state = convert::tests::state(vec![
+        Kind::CreateAccount(Default::default()),
+        Kind::FaucetDraw(v1::FaucetDraw { amount: "100".into() }),
+        Kind::SubmitArray(Box::new(array)),
+        Kind::PlaceOrder(order(2)),
+        Kind::PlaceOrder(order(3)),
+    ]);
+    let dir = TempDir::new().unwrap();
+    let store = Opened::on(dir.path(), OsFiles);
+    let list = |request: v1::ListOrdersRequest| convert::orders(&store.reader(&state), &request);
+    let whole = list(Default::default()).unwrap().orders;
+    let first = list(v1::ListOrdersRequest { limit: 2, ..Default::default() }).unwrap();
+    let orders_cursor = first.next_orders_cursor;
+    let second = list(v1::ListOrdersRequest { orders_cursor, ..Default::default() }).unwrap();
+    assert_eq!((first.orders.len(), second.next_orders_cursor.len()), (2, 0));
+    assert_eq!([first.orders, second.orders].concat(), whole);
+
+    let job = state.newest_job_ids().next().unwrap().0.to_vec();
+    let of_jobs = |jobs| list(v1::ListOrdersRequest { all: true, jobs, ..Default::default() });
+    let own = of_jobs(vec![job.clone(), vec![7; 20]]).unwrap().orders;
+    assert_eq!(own.into_iter().map(|order| order.id).collect::<Vec<_>>(), [job]);
+    assert_eq!(of_jobs(vec![vec![7]]).unwrap_err().code(), Code::InvalidArgument);
 }

@@ -29,7 +29,7 @@ use crate::{
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
     pools,
-    records::{append, recall, retire},
+    records::{self, append, recall, retire},
     roots,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
@@ -110,6 +110,7 @@ impl State {
         market::matching::try_match(self, &mut ctx);
         scheduling::run(self, &mut ctx);
         retire::run(self, &mut ctx, entry_bytes);
+        records::machines::sweep(self, &mut ctx);
         budgets::review_unfunded(self);
         let results = envelopes::apply_all(self, &mut ctx, &entry.envelopes);
         append::commit(self, ctx.now_ms);

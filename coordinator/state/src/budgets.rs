@@ -31,6 +31,8 @@ pub(crate) const SHARE_BYTES: u64 = 256;
 pub(crate) const BATCH_BYTES: u64 = 256;
 const ACCOUNT_BYTES: u64 = 640;
 pub(crate) const MACHINE_BYTES: u64 = 2_048;
+/// The part of a machine's bytes that stays in the state when it retires.
+pub(crate) const RETIRED_MACHINE_BYTES: u64 = 1_024;
 const LISTING_BYTES: u64 = 2_048;
 const POOL_BYTES: u64 = 1_024;
 /// Unfunded accounts can use this fraction of a day's bytes at once.

@@ -61,7 +61,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 199] = [
+const ORDER: [&str; 202] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -99,6 +99,7 @@ const ORDER: [&str; 199] = [
     "retirement_queue_bytes", "record_tree", "open_tile", "record_roots", "retired_totals",
     "budgets", "state_usage", "unfunded_accounts", "budget_totals",
     "array_dependencies", "pool_hires", "retired_pay",
+    "retired_machines", "retired_envelopes", "machine_sweep",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables

@@ -112,6 +112,14 @@ impl State {
         self.machines.rows().iter().map(|(_, row)| row)
     }
 
+    /// Returns the machines whose ids are in a range, in order of id.
+    pub fn machines_in(
+        &self,
+        ids: impl std::ops::RangeBounds<MachineId>,
+    ) -> impl Iterator<Item = &MachineRow> {
+        self.machines.rows().range(ids).map(|(_, row)| row)
+    }
+
     /// Returns a machine's measured speeds and the computing power that it has earned by benchmarks
     /// (drilling) and training.
     pub fn power(&self, id: MachineId) -> Option<&PowerRow> {

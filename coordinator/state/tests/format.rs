@@ -182,7 +182,7 @@ fn commands_keep_their_bytes_and_numbers() {
         record_path: vec![vec![1; 32]],
         tile_path: vec![vec![2; 32]],
     };
-    let recall = v1::Recall { job: world.named("j").into(), end: 258, records: vec![proven] };
+    let recall = v1::Recall { id: world.named("j").into(), end: 258, records: vec![proven] };
     world.proofs.insert("example".into(), recall);
     let mut now = String::new();
     for text in COMMANDS {

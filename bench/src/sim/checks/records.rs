@@ -41,7 +41,7 @@ impl RecordChecker {
         let (index, after) = (first.seen.entry.index, first.after);
         for command in commands.iter().filter(|of| of.done && of.index == index) {
             let Kind::Recall(recall) = &command.kind else { continue };
-            let job = JobId(recall.job.as_slice().try_into().unwrap_or_default());
+            let job = JobId(recall.id.as_slice().try_into().unwrap_or_default());
             ensure(NAME, after.owner_of(job).is_some(), || {
                 format!("entry {index} recalls job {job}, which is absent afterwards")
             })?;
@@ -108,7 +108,7 @@ impl RecordChecker {
         let (amendments, others): (Vec<_>, Vec<_>) =
             self.of(job).partition(|(_, record)| record.kind() == RecordKind::Amendment);
         let records = amendments.last().copied().into_iter().chain(others).map(prove).collect();
-        v1::Recall { job: job.0.into(), end: state.records_end(), records }
+        v1::Recall { id: job.0.into(), end: state.records_end(), records }
     }
 
     fn of(&self, job: JobId) -> impl Iterator<Item = &(u64, v1::Record)> {
@@ -142,6 +142,8 @@ impl RecordChecker {
         let kind = record.kind();
         let is_expected = match kind {
             RecordKind::Unspecified => false,
+            // A machine that returns can retire again.
+            RecordKind::Machine => true,
             RecordKind::Part => self.records.last().is_some_and(|(_, of)| of.id == record.id),
             RecordKind::Amendment => self.subjects.contains(&(RecordKind::Job, record.id.clone())),
             RecordKind::Job

@@ -66,12 +66,21 @@ impl Client {
         })
     }
 
-    /// Fetches an owner's offers, or those of all owners if `owner` is empty. Closed offers need `all`.
+    /// Fetches an owner's offers, or those of all owners if `owner` is empty. Closed offers need `all`,
+    /// which returns only the newest 10,000.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn offers_of(&self, owner: Vec<u8>, all: bool) -> Result<Vec<v1::Offer>> {
-        Ok(self.offers_page(owner, all, Vec::new()).await?.offers)
+        let (mut offers, mut cursor) = (Vec::new(), Vec::new());
+        loop {
+            let page = self.offers_page(owner.clone(), all, cursor).await?;
+            offers.extend(page.offers);
+            if all || page.next_cursor.is_empty() {
+                return Ok(offers);
+            }
+            cursor = page.next_cursor;
+        }
     }
 
     /// Fetches offers like [`Self::offers_of`], starting at the cursor of an earlier reply. The voters
@@ -93,7 +102,7 @@ impl Client {
         }
         let mut reply: v1::ListOffersReply =
             self.confirmed(Kind::Offers(v1::OffersQuery { all, owner })).await?.unwrap_or_default();
-        if all && reply.offers.len() >= PAGE {
+        if reply.offers.len() >= PAGE {
             // An endorsed answer has no cursor.
             reply.next_cursor =
                 ask!(self, market_client::MarketClient.list_offers, request)?.next_cursor;

@@ -2,6 +2,7 @@
 
 use crate::{Client, Result, ask};
 use matrixai_proto::v1;
+use std::{collections::BTreeSet, mem::take};
 
 impl Client {
     /// Fetches up to `limit` of an account's jobs, newest first, or those of all accounts if
@@ -27,8 +28,25 @@ impl Client {
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn list_machines(&self) -> Result<Vec<v1::Machine>> {
-        let request = v1::ListMachinesRequest::default();
-        Ok(ask!(self, market_client::MarketClient.list_machines, request.clone())?.machines)
+        self.machines_of(Vec::new()).await
+    }
+
+    /// Fetches all machines of an account, or of all accounts if `owner` is empty, page by page.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn machines_of(&self, owner: Vec<u8>) -> Result<Vec<v1::Machine>> {
+        const PAGE: u32 = 2_000;
+        let mut request = v1::ListMachinesRequest { owner, limit: PAGE, ..Default::default() };
+        let mut machines = Vec::new();
+        loop {
+            let page = ask!(self, market_client::MarketClient.list_machines, request.clone())?;
+            machines.extend(page.machines);
+            if page.next_cursor.is_empty() {
+                return Ok(machines);
+            }
+            request.cursor = page.next_cursor;
+        }
     }
 
     /// Fetches the cluster's open offers, or with `all` also the closed ones.
@@ -66,13 +84,73 @@ impl Client {
     }
 
     /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is
-    /// empty. The reply has the newest 10,000 agreements, and a cursor if there are more.
+    /// empty. With `all`, the reply has the newest 10,000 agreements, and a cursor if there are more.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn list_orders(&self, account: Vec<u8>, all: bool) -> Result<v1::ListOrdersReply> {
         let request = v1::ListOrdersRequest { account, all, ..Default::default() };
-        ask!(self, market_client::MarketClient.list_orders, request.clone())
+        if all { self.orders_page(request).await } else { self.all_orders(request).await }
+    }
+
+    /// Fetches the waiting orders that these jobs of an account have placed, and all their agreements. An
+    /// older coordinator also returns the account's other orders and agreements.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn orders_of_jobs(
+        &self,
+        account: &[u8],
+        jobs: &[Vec<u8>],
+    ) -> Result<v1::ListOrdersReply> {
+        const JOBS_PER_REQUEST: usize = 1_000;
+        let (mut merged, mut seen) = (v1::ListOrdersReply::default(), BTreeSet::new());
+        for jobs in jobs.chunks(JOBS_PER_REQUEST) {
+            let (account, jobs) = (account.to_vec(), jobs.to_vec());
+            let request = v1::ListOrdersRequest { account, all: true, jobs, ..Default::default() };
+            let mut reply = self.all_orders(request).await?;
+            reply.orders.retain(|row| !seen.contains(&row.id));
+            reply.agreements.retain(|row| !seen.contains(&row.id));
+            seen.extend(reply.orders.iter().map(|row| row.id.clone()));
+            seen.extend(reply.agreements.iter().map(|row| row.id.clone()));
+            merged.orders.extend(reply.orders);
+            merged.agreements.extend(reply.agreements);
+        }
+        Ok(merged)
+    }
+
+    /// Fetches one page of agreements. The first page comes with all waiting orders, and a later one with
+    /// none.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn orders_page(
+        &self,
+        mut request: v1::ListOrdersRequest,
+    ) -> Result<v1::ListOrdersReply> {
+        let mut reply = ask!(self, market_client::MarketClient.list_orders, request.clone())?;
+        if !request.cursor.is_empty() {
+            (reply.orders, reply.next_orders_cursor) = (Vec::new(), Vec::new());
+        }
+        while !reply.next_orders_cursor.is_empty() {
+            (request.all, request.orders_cursor) = (false, take(&mut reply.next_orders_cursor));
+            let page = ask!(self, market_client::MarketClient.list_orders, request.clone())?;
+            reply.orders.extend(page.orders);
+            reply.next_orders_cursor = page.next_orders_cursor;
+        }
+        Ok(reply)
+    }
+
+    /// Fetches the orders and the agreements on all pages of a request.
+    async fn all_orders(&self, mut request: v1::ListOrdersRequest) -> Result<v1::ListOrdersReply> {
+        let mut reply = self.orders_page(request.clone()).await?;
+        while !reply.next_cursor.is_empty() {
+            request.cursor = take(&mut reply.next_cursor);
+            let page = self.orders_page(request.clone()).await?;
+            reply.agreements.extend(page.agreements);
+            reply.next_cursor = page.next_cursor;
+        }
+        Ok(reply)
     }
 
     /// Fetches all open holds placed by or for an account, page by page.

@@ -29,7 +29,8 @@ impl EarlierRentals {
         if open.is_empty() {
             return Ok(Self::default());
         }
-        let (by_job, mut rentals) = (rentals_by_job(client, account).await?, Vec::new());
+        let ids: Vec<Vec<u8>> = open.iter().map(|job| job.id.clone()).collect();
+        let (by_job, mut rentals) = (rentals_by_job(client, account, &ids).await?, Vec::new());
         for job in open {
             let current =
                 by_job.get(&job.id).into_iter().flatten().filter(|of| of.closed.is_empty());
@@ -70,15 +71,17 @@ impl EarlierRentals {
     }
 }
 
-/// Returns the agreements of an account's jobs, including closed ones, by job.
+/// Returns the agreements of these jobs of an account, including closed ones, by job. With an older
+/// coordinator, the result also has the account's other jobs.
 ///
 /// # Errors
 /// Fails if the cluster is unreachable.
 pub async fn rentals_by_job(
     client: &Client,
     account: &[u8],
+    jobs: &[Vec<u8>],
 ) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
-    let agreements = client.list_orders(account.to_vec(), true).await?.agreements;
+    let agreements = client.orders_of_jobs(account, jobs).await?.agreements;
     let (mut by_job, mut job_of_order) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
     // A replacement's order has its own id, which the agreement that it replaces names.
     for agreement in agreements.into_iter().rev() {

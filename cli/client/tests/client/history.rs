@@ -1,6 +1,6 @@
 //! Searches for jobs in a long history, on current coordinators and on those of earlier releases.
 
-use crate::fake::{BUYER, FakeCluster, Market, assert_refused, id, name};
+use crate::fake::{BUYER, FakeCluster, Market, assert_refused, id, machine, name};
 use matrixai_client::{
     Result,
     ids::IdKind,
@@ -147,4 +147,15 @@ fn printed_cursors_lead_through_every_job_once() {
             assert_eq!(times, expected, "{name:?} with the step {step}");
         }
     }
+}
+
+#[test]
+fn all_machines_of_a_large_network_are_listed_and_found_by_prefix() {
+    let many = (0..10_001).map(|number| machine(&format!("ann-{number}"), "0.1"));
+    let cluster = Market::new(many.chain([machine("zoe-1", "0.1")])).start();
+    let machines = cluster.run(cluster.client.list_machines()).unwrap();
+    assert_eq!((machines.len(), name(&machines[10_001].id)), (10_002, "zoe-1".to_owned()));
+    assert_eq!(resolve(&cluster, IdKind::Machine, &hex::encode("zo")).unwrap(), "zoe-1");
+    let ambiguous = resolve(&cluster, IdKind::Machine, &hex::encode("an")).unwrap_err();
+    assert_eq!(ambiguous.name(), "ambiguous");
 }

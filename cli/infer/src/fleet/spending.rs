@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 /// A rental is renewed when it has less than this time left, in ms.
 const RENEW_BEFORE_MS: u64 = 45_000;
-/// The number of agreements at which the ledger's list may lack older ones.
+/// The number of agreements at which an older coordinator's list may lack older ones.
 const LISTED_AGREEMENTS_MAX: usize = 10_000;
 
 impl Fleet {
@@ -41,14 +41,16 @@ impl Fleet {
 
     /// Updates the rent of the unsettled jobs, and returns the jobs that still have an open agreement.
     async fn count_rent(&mut self) -> Result<Vec<Vec<u8>>> {
-        let rentals = self.buyer.rentals().await?;
+        let asked: Vec<Vec<u8>> =
+            self.budget.borrow().unsettled().into_iter().map(Vec::from).collect();
+        let rentals = self.buyer.rentals(&asked).await?;
         self.fee_bp = self.buyer.client.policy().await?.fee_bp;
         let is_complete = rentals.values().map(Vec::len).sum::<usize>() < LISTED_AGREEMENTS_MAX;
         let mut budget = self.budget.borrow_mut();
         for job in budget.unsettled() {
             match rentals.get(job.as_slice()) {
                 Some(agreements) => budget.set_rent(job, rent_of(agreements, self.fee_bp)),
-                None if is_complete => budget.set_rent(job, 0),
+                None if is_complete && asked.iter().any(|of| *of == job) => budget.set_rent(job, 0),
                 None => {}
             }
         }

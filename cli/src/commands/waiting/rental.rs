@@ -33,7 +33,7 @@ impl RentalPhase {
     pub(super) async fn of(client: &Client, job: &[u8]) -> Self {
         let read = async {
             let owner = client.job(job).await?.owner;
-            let book = client.list_orders(owner, true).await?;
+            let book = client.orders_of_jobs(&owner, &[job.to_vec()]).await?;
             Ok::<_, matrixai_client::Error>(Self::classify(job, &book, client.ledger_ms().await?))
         };
         read.await.unwrap_or(Self::Other)

@@ -154,7 +154,7 @@ async fn machine_list(context: &RequestContext, owner: &[u8], empty_text: &str) 
     let found = ask!(
         context.site,
         MarketClient.list_machines,
-        v1::ListMachinesRequest { owner: owner.to_vec(), per_page: ROWS, page: 1 }
+        v1::ListMachinesRequest { owner: owner.to_vec(), per_page: ROWS, ..Default::default() }
     )?;
     let more = (found.total > ROWS).then(|| format!("{ROWS} of {}. ", found.total));
     let sharing = context

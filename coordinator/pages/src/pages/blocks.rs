@@ -32,7 +32,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         BlocksClient.list_weights,
         v1::ListWeightsRequest { machine: Vec::new(), limit: MACHINES }
     )?;
-    let request = v1::ListMachinesRequest { owner: Vec::new(), per_page: ONLINE_MAX, page: 1 };
+    let request = v1::ListMachinesRequest { per_page: ONLINE_MAX, ..Default::default() };
     let listed = ask!(site, MarketClient.list_machines, request)?;
     // Online machines are listed first. On a larger network a machine that is not in the list may
     // be online too.

@@ -109,18 +109,19 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Jobs, title, content).refresh_often(changes))
 }
 
-/// Returns all of the owner's agreements if the visitor owns this array job, or if it is a
-/// workspace, whose page says when its rental ends. Otherwise it returns none.
+/// Returns the job's agreements and the owner's other open ones if the visitor owns this array job, or if
+/// it is a workspace, whose page says when its rental ends. Otherwise it returns none.
 async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::Agreement>> {
     if job.array.is_none() || !(context.is_own(&job.owner) || Workspace::of(job).is_some()) {
         return Ok(Vec::new());
     }
-    let all = ask!(
-        context.site,
-        MarketClient.list_orders,
-        v1::ListOrdersRequest { account: job.owner.clone(), all: true, ..Default::default() }
-    )?;
-    Ok(all.agreements)
+    let request = v1::ListOrdersRequest { account: job.owner.clone(), ..Default::default() };
+    let mut others = ask!(context.site, MarketClient.list_orders, request)?.agreements;
+    let mut all = jobs::rentals(context, std::slice::from_ref(job)).await?;
+    others.retain(|other| all.iter().all(|own| own.id != other.id));
+    all.append(&mut others);
+    all.sort_by_key(|row| (std::cmp::Reverse(row.matched_ms), row.id.clone()));
+    Ok(all)
 }
 
 /// Describes the job's status in one sentence.

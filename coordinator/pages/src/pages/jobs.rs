@@ -64,8 +64,13 @@ pub(super) async fn rentals(
         jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
     let mut found = Vec::new();
     for owner in owners {
-        let request =
-            v1::ListOrdersRequest { account: owner.clone(), all: true, ..Default::default() };
+        let own = jobs.iter().filter(|job| job.owner == *owner && job.array.is_some());
+        let request = v1::ListOrdersRequest {
+            account: owner.clone(),
+            all: true,
+            jobs: own.map(|job| job.id.clone()).collect(),
+            ..Default::default()
+        };
         let all = ask!(context.site, MarketClient.list_orders, request)?.agreements;
         found.extend(
             jobs.iter()

@@ -16,9 +16,9 @@ const PER_PAGE: u32 = 25;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let request = v1::ListMachinesRequest {
-        owner: Vec::new(),
         per_page: PER_PAGE,
         page: context.query.page(),
+        ..Default::default()
     };
     let found = ask!(context.site, MarketClient.list_machines, request)?;
     let lead = format!(

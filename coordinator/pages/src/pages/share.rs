@@ -67,6 +67,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         owner: account.id.clone(),
         per_page: PER_PAGE,
         page: context.query.page(),
+        ..Default::default()
     };
     let own = ask!(context.site, MarketClient.list_machines, request)?;
     let mut machines = Html::default();

@@ -3,7 +3,7 @@
 use super::requests::optional_id;
 use crate::records::{Lookup, Reader};
 use matrixai_proto::v1::FindIdRequest;
-use matrixai_state::ids::{AccountId, JobId};
+use matrixai_state::ids::{AccountId, JobId, MachineId};
 use std::{collections::BTreeSet, ops::RangeInclusive};
 use tonic::Status;
 
@@ -33,7 +33,10 @@ pub(crate) fn ids(reader: &Reader<'_>, request: &FindIdRequest) -> Result<Vec<Ve
         "job" => {
             Box::new(jobs(reader, &range, optional_id("owner", owner)?.map(AccountId))?.into_iter())
         }
-        "machine" => Box::new(state.machines().map(|row| row.id.0)),
+        "machine" => {
+            let ids = MachineId(*range.start())..=MachineId(*range.end());
+            Box::new(state.machines_in(ids).map(|row| row.id.0))
+        }
         "account" => Box::new(state.accounts().map(|row| row.id.0)),
         _ => {
             return Err(Status::invalid_argument(

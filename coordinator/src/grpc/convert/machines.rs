@@ -1,6 +1,10 @@
 //! Converts machines to protobuf messages.
 
-use super::{drilling::speeds, requests::WHOLE_LIST_MAX};
+use super::{
+    drilling::speeds,
+    paging,
+    requests::{WHOLE_LIST_MAX, optional_id, page_size},
+};
 use matrixai_proto::v1;
 use matrixai_protocol::power::{ops_per_s, to_micro};
 use matrixai_state::{
@@ -13,28 +17,55 @@ use matrixai_state::{
     reliability::Reliability,
 };
 use std::collections::BTreeMap;
+use tonic::Status;
 
 /// Returns all machines, or those of one account, ordered by id.
-fn machines(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Machine> {
-    let owner = owner.map(AccountId);
-    let wanted = state.machines().filter(|row| owner.is_none_or(|owner| row.owner == owner));
-    wanted.take(WHOLE_LIST_MAX).map(|row| machine(state, row)).collect()
+fn owned_by(state: &State, owner: Option<[u8; 20]>) -> impl Iterator<Item = &MachineRow> {
+    state.machines().filter(move |row| owner.is_none_or(|owner| row.owner.0 == owner))
 }
 
-/// Returns the requested page of machines, with the total and online counts.
+/// Returns a reply with these rows, and with the total and online counts of the whole list.
+fn reply<'a>(
+    state: &State,
+    owner: Option<[u8; 20]>,
+    shown: impl Iterator<Item = &'a MachineRow>,
+) -> v1::ListMachinesReply {
+    let machines = shown.map(|row| machine(state, row)).collect();
+    let mut reply = v1::ListMachinesReply { machines, ..Default::default() };
+    for row in owned_by(state, owner) {
+        reply.total = reply.total.saturating_add(1);
+        reply.online = reply.online.saturating_add(row.available().into());
+    }
+    reply
+}
+
+/// Returns the page of machines that a request selects by its number or by a cursor.
+///
+/// # Errors
+/// Returns INVALID_ARGUMENT for an invalid owner or cursor.
+pub(crate) fn machine_page(
+    state: &State,
+    request: &v1::ListMachinesRequest,
+) -> Result<v1::ListMachinesReply, Status> {
+    let owner = optional_id("owner", &request.owner)?;
+    if request.per_page > 0 {
+        return Ok(machine_list(state, owner, (request.page, request.per_page)));
+    }
+    let size = (request.cursor.as_slice(), page_size(request.limit));
+    let (rows, next_cursor) = paging::resident_page(owned_by(state, owner), |row| row.id.0, size)?;
+    Ok(v1::ListMachinesReply { next_cursor, ..reply(state, owner, rows.into_iter()) })
+}
+
+/// Returns a numbered page of machines, or the first 10,000 in order of id if `per_page` is 0.
 pub(crate) fn machine_list(
     state: &State,
     owner: Option<[u8; 20]>,
     (page, per_page): (u32, u32),
 ) -> v1::ListMachinesReply {
-    let mut rows: Vec<&MachineRow> =
-        state.machines().filter(|row| owner.is_none_or(|owner| row.owner.0 == owner)).collect();
-    let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
-    let (total, online) =
-        (count(rows.len()), count(rows.iter().filter(|row| row.available()).count()));
     if per_page == 0 {
-        return v1::ListMachinesReply { machines: machines(state, owner), total, online };
+        return reply(state, owner, owned_by(state, owner).take(WHOLE_LIST_MAX));
     }
+    let mut rows: Vec<&MachineRow> = owned_by(state, owner).collect();
     // Enrolment is free, so machines that have never worked are sorted after active ones.
     let measured =
         |row: &MachineRow| state.power(row.id).is_some_and(|power| power.units_accepted > 0);
@@ -44,11 +75,7 @@ pub(crate) fn machine_list(
         .into_iter()
         .skip((page.saturating_sub(1) as usize).saturating_mul(per_page))
         .take(per_page);
-    v1::ListMachinesReply {
-        machines: shown.map(|row| machine(state, row)).collect(),
-        total,
-        online,
-    }
+    reply(state, owner, shown)
 }
 
 /// Fills in the time at which each machine was last benchmarked, in one pass over the retained work

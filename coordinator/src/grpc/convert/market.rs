@@ -3,14 +3,14 @@
 use super::{
     machines::{affiliation, fill_measured_times, machine, reliability},
     paging::{self, Page, Paged},
-    requests::{WHOLE_LIST_MAX, optional_id},
+    requests::{WHOLE_LIST_MAX, id, optional_id, page_size},
 };
-use crate::records::{List, Order, Reader};
+use crate::records::{List, Lookup, Order, Reader, RecordError};
 use matrixai_proto::v1;
 use matrixai_state::{
     State,
     agreements::AgreementRow,
-    ids::AccountId,
+    ids::{AccountId, AgreementId, JobId},
     machines::MachineRow,
     market::{
         OfferRow, OfferStatus, OrderRow, TradeRow,
@@ -21,8 +21,11 @@ use matrixai_state::{
     money::Money,
     records::Content,
 };
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 use tonic::Status;
+
+/// The greatest number of jobs by which a request can filter orders and agreements.
+const JOBS_NAMED_MAX: usize = 1_000;
 
 impl Paged for OfferRow {
     fn order(&self) -> Order {
@@ -55,7 +58,8 @@ pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Offer> {
         .collect()
 }
 
-/// Returns the available offers, or with `all` a page of every offer ever made, newest first.
+/// Returns a page of the available offers, cheapest first, or with `all` of every offer ever made, newest
+/// first.
 ///
 /// # Errors
 /// Fails for an invalid owner or cursor, and while this coordinator is fetching records.
@@ -65,7 +69,13 @@ pub(crate) fn offer_list(
 ) -> Result<v1::ListOffersReply, Status> {
     let (view, owner) = (reader.view(), optional_id("owner", &request.owner)?);
     if !request.all {
-        return Ok(v1::ListOffersReply { offers: offers(view, owner), next_cursor: Vec::new() });
+        let (rows, next_cursor) = paging::resident_page(
+            view.available_offers().filter(|row| owner.is_none_or(|owner| row.owner.0 == owner)),
+            |row| place_in_book(row.price_per_hour.units(), row.sequence),
+            (&request.cursor, page_size(request.limit)),
+        )?;
+        let offers = rows.into_iter().map(|row| offer(view, row)).collect();
+        return Ok(v1::ListOffersReply { offers, next_cursor });
     }
     let Page { state, rows, next_cursor } = paging::page(
         reader,
@@ -79,8 +89,12 @@ pub(crate) fn offer_list(
     })
 }
 
-fn page_size(asked: u32) -> usize {
-    if asked == 0 { WHOLE_LIST_MAX } else { WHOLE_LIST_MAX.min(asked as usize) }
+/// Returns bytes that sort like the offers or orders in the book, by a rank of their price and then by age.
+fn place_in_book(rank: u128, sequence: u64) -> [u8; 24] {
+    let mut place = [0; 24];
+    place[..16].copy_from_slice(&rank.to_be_bytes());
+    place[16..].copy_from_slice(&sequence.to_be_bytes());
+    place
 }
 
 fn offer(state: &State, row: &OfferRow) -> v1::Offer {
@@ -142,33 +156,82 @@ fn trade(row: &TradeRow) -> v1::Trade {
     }
 }
 
-/// Returns the open orders (highest price limit first) and a page of the agreements (newest first),
-/// optionally only those to which one account is a party.
+/// Returns a page of the open orders (highest price limit first) and one of the agreements (newest first),
+/// optionally only those to which one account is a party, or those of some jobs.
 ///
 /// # Errors
-/// Fails for an invalid account or cursor, and while this coordinator is fetching records.
+/// Fails for an invalid account, job or cursor, and while this coordinator is fetching records.
 pub(crate) fn orders(
     reader: &Reader<'_>,
     request: &v1::ListOrdersRequest,
 ) -> Result<v1::ListOrdersReply, Status> {
     let (state, account) =
         (reader.view(), optional_id("account", &request.account)?.map(AccountId));
-    let mut orders: Vec<&OrderRow> =
-        state.orders().filter(|row| account.is_none_or(|account| row.buyer == account)).collect();
+    if request.jobs.len() > JOBS_NAMED_MAX {
+        return Err(Status::invalid_argument("a request can name at most 1,000 jobs"));
+    }
+    let jobs = request.jobs.iter().map(|job| id("job", job).map(JobId));
+    let jobs: BTreeSet<JobId> = jobs.collect::<Result<_, _>>()?;
+    let is_listed = |row: &&OrderRow| {
+        account.is_none_or(|account| row.buyer == account)
+            && (jobs.is_empty() || row.job.or(row.array).is_some_and(|job| jobs.contains(&job)))
+    };
+    let mut orders: Vec<&OrderRow> = state.orders().filter(is_listed).collect();
     orders.sort_unstable_by_key(|row| (Reverse(row.price_limit), row.sequence));
+    let (orders, next_orders_cursor) = paging::resident_page(
+        orders.into_iter(),
+        |row| place_in_book(!row.price_limit.units(), row.sequence),
+        (&request.orders_cursor, page_size(request.limit)),
+    )?;
     let is_selected = |row: &AgreementRow| {
         account.is_none_or(|account| row.buyer == account || row.seller == account)
             && (request.all || row.closed.is_none())
     };
     let list = request.all.then(|| List::Agreements(account.map(|of| of.0)));
     let size = (request.cursor.as_slice(), page_size(request.limit));
-    let Page { state, rows, next_cursor } =
-        paging::page(reader, (state.agreements(), list), is_selected, size)?;
+    let Page { state, rows, next_cursor } = if jobs.is_empty() {
+        paging::page(reader, (state.agreements(), list), is_selected, size)?
+    } else {
+        let (state, ids) = rentals_of_jobs(reader, &jobs)?;
+        let rows = ids.into_iter().filter_map(|id| state.agreement(id));
+        let page = paging::page(reader, (rows, None), is_selected, size)?;
+        Page { state, ..page }
+    };
     Ok(v1::ListOrdersReply {
-        orders: orders.into_iter().take(WHOLE_LIST_MAX).map(order).collect(),
+        orders: orders.into_iter().map(order).collect(),
         agreements: rows.iter().map(|row| agreement(&state, row)).collect(),
         next_cursor,
+        next_orders_cursor,
     })
+}
+
+/// Returns the agreements that these jobs have made, and a copy of the view that also has the retired ones.
+/// The rows in lost records are left out, as in every other list.
+fn rentals_of_jobs(
+    reader: &Reader<'_>,
+    jobs: &BTreeSet<JobId>,
+) -> Result<(State, Vec<AgreementId>), RecordError> {
+    let (view, mut ids) = (reader.view(), Vec::new());
+    for job in jobs {
+        if view.is_resident(*job) {
+            ids.extend(view.job_rentals(*job));
+            continue;
+        }
+        // Each job gets its own copy, so that only one job's rows are in memory at a time.
+        let mut copy = view.clone();
+        match reader.restore_job(&mut copy, *job) {
+            Ok(_) | Err(RecordError::Lost) => ids.extend(copy.job_rentals(*job)),
+            Err(error) => return Err(error),
+        }
+    }
+    let mut state = view.clone();
+    for id in ids.iter().filter(|id| view.agreement(**id).is_none()) {
+        match reader.restore(&mut state, Lookup::Market, id.0) {
+            Ok(()) | Err(RecordError::Lost) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((state, ids))
 }
 
 /// Converts a rentable machine or pool to a listing.

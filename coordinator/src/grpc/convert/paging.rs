@@ -24,10 +24,33 @@ pub(super) fn after(cursor: &[u8]) -> Result<Option<RangeInclusive<Order>>, Stat
     if cursor.is_empty() {
         return Ok(Some(Order::FIRST..=Order::LAST));
     }
-    let invalid =
-        |_| Status::invalid_argument("cursor must be the next_cursor of an earlier reply");
-    let cursor = Order(cursor.try_into().map_err(invalid)?);
+    let cursor = Order(cursor.try_into().map_err(|_| invalid_cursor())?);
     Ok(cursor.previous().map(|last| Order::FIRST..=last))
+}
+
+/// Returns up to `limit` rows that follow a cursor, and the cursor of the next page, which is empty if there
+/// is none. The rows are all in the state, and come in ascending order of their unique `place`.
+///
+/// # Errors
+/// Returns INVALID_ARGUMENT if the cursor is not one that a reply has had.
+pub(super) fn resident_page<T, const BYTES: usize>(
+    rows: impl Iterator<Item = T>,
+    place: impl Fn(&T) -> [u8; BYTES],
+    (cursor, limit): (&[u8], usize),
+) -> Result<(Vec<T>, Vec<u8>), Status> {
+    if !cursor.is_empty() && cursor.len() != BYTES {
+        return Err(invalid_cursor());
+    }
+    // An empty cursor sorts before every place.
+    let mut later = rows.skip_while(|row| place(row).as_slice() <= cursor);
+    let page: Vec<T> = later.by_ref().take(limit).collect();
+    let last = page.last().filter(|_| later.next().is_some());
+    let next_cursor = last.map(|row| place(row).to_vec()).unwrap_or_default();
+    Ok((page, next_cursor))
+}
+
+fn invalid_cursor() -> Status {
+    Status::invalid_argument("cursor must be the next_cursor of an earlier reply")
 }
 
 /// Merges the rows in the state with those in records. Both come newest first.

@@ -20,6 +20,11 @@ pub(crate) fn limit(asked: u32, default: usize) -> usize {
     if asked == 0 { default } else { usize::try_from(asked).unwrap_or(LIST_MAX).min(LIST_MAX) }
 }
 
+/// Returns the page size of a list that earlier releases returned whole, where 0 selects the greatest.
+pub(super) fn page_size(asked: u32) -> usize {
+    if asked == 0 { WHOLE_LIST_MAX } else { WHOLE_LIST_MAX.min(asked as usize) }
+}
+
 /// Parses a 20-byte id from a request field.
 ///
 /// # Errors

@@ -123,6 +123,31 @@ fn an_account_and_its_machine_are_converted() {
     assert!(machine.speeds.is_empty() && machine.drilling_micro_ut == "0");
 }
 
+#[test]
+fn a_cursor_lists_every_machine_once() {
+    let enrol = |key: u8| {
+        Kind::EnrolMachine(EnrolMachine {
+            machine_key: vec![key; 32],
+            possession: vec![0; 64],
+            inventory: Some(v1::Inventory { cores: 1, ram_bytes: 1, ..Default::default() }),
+        })
+    };
+    let create = Kind::CreateAccount(CreateAccount::default());
+    let state = state([create].into_iter().chain((10..14).map(enrol)).collect());
+    let page = |cursor: &[u8], limit| {
+        let request =
+            v1::ListMachinesRequest { cursor: cursor.into(), limit, ..Default::default() };
+        machine_page(&state, &request)
+    };
+    let whole = page(&[], 0).unwrap();
+    assert_eq!((whole.machines.len(), &whole), (4, &machine_list(&state, None, (0, 0))));
+    let first = page(&[], 2).unwrap();
+    let second = page(&first.next_cursor, 2).unwrap();
+    assert!(second.next_cursor.is_empty() && second.total == 4);
+    assert_eq!([first.machines, second.machines].concat(), whole.machines);
+    assert_eq!(page(&[1], 2).unwrap_err().code(), tonic::Code::InvalidArgument);
+}
+
 fn member(tasks: u32, standing: MemberStatus) -> Member {
     Member {
         machine: MachineId([tasks as u8; 20]),

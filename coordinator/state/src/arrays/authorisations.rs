@@ -8,6 +8,7 @@ use crate::{
     context::Context,
     ids::{AccountId, Hash, JobId},
     invariants::ensure,
+    job_rows::RetiredRows,
     outcome::Outcome,
     rows::arrays::ArrayRow,
     state::State,
@@ -15,7 +16,10 @@ use crate::{
 use matrixai_proto::v1;
 use matrixai_protocol::sha256;
 use prost::Message as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The size in bytes above which an envelope is not kept for an account or a machine, which would be forever.
 const PERMANENT_BYTES_MAX: usize = 16 << 10;
@@ -53,6 +57,7 @@ pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcom
     for (_, subject, _) in &subjects {
         if state.machines.get(&MachineId(*subject)).is_some() {
             release(state, *subject);
+            state.records.forget_envelope(MachineId(*subject));
         }
     }
     let hash = sha256(&[envelope]);
@@ -88,6 +93,31 @@ pub(super) fn release(state: &mut State, subject: Subject) {
             }
         }
     }
+}
+
+/// Moves the envelope of a retiring machine into `out`, and returns whether it has one.
+pub(crate) fn take(state: &mut State, machine: MachineId, out: &mut RetiredRows) -> bool {
+    let hash = of(state, machine.0).next().map(|(hash, _)| hash);
+    let row = hash.and_then(|hash| Some((hash, state.arrays.envelopes.get(&hash)?.clone())));
+    out.one("kept_envelopes", row);
+    release(state, machine.0);
+    hash.is_some()
+}
+
+/// Keeps the envelope from a machine's record again, and charges its signer unless another subject has it.
+pub(crate) fn restore(
+    state: &mut State,
+    now_ms: u64,
+    machine: MachineId,
+    (hash, envelope): (Hash, Arc<[u8]>),
+) {
+    if !state.arrays.envelopes.contains(&hash) {
+        if let Some(account) = signer(state, &envelope) {
+            budgets::charge(state, now_ms, account, envelope.len() as u64);
+        }
+        state.arrays.envelopes.insert(hash, (0, envelope));
+    }
+    add_use(state, machine.0, hash, false);
 }
 
 /// The field of an envelope that names its signer. Decoding only this field copies no payload.

@@ -9,6 +9,7 @@ use crate::{
     machines::pause::set_by_worker,
     market::index_sync::machine_changed,
     outcome::{Detail, Outcome, Refusal},
+    records::machines::reinstate,
     rows::arrays::{CapacityRow, SpareCapacity},
     state::State,
 };
@@ -52,6 +53,7 @@ pub(crate) fn declare_capacity(
         ))
         .into();
     }
+    reinstate(state, ctx.now_ms, machine);
     let previous = state.arrays.capacities.get(&machine).cloned();
     let mut row = previous.clone().unwrap_or_default();
     if cmd.declared_ms < row.declared_ms {

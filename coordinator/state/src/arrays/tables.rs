@@ -120,6 +120,12 @@ subsystem! {
 }
 
 impl Arrays {
+    /// Moves the capacity of a retiring machine into `out`. An offline machine is in no index.
+    pub(crate) fn take_capacity(&mut self, machine: MachineId, out: &mut RetiredRows) {
+        self.departed.remove(&machine);
+        out.one("capacities", self.capacities.remove(&machine).map(|row| (machine, row)));
+    }
+
     pub(crate) const fn has_leases(&self) -> bool {
         !self.leases.is_empty()
     }

@@ -2,7 +2,8 @@
 //! invariant compares it with the charges and releases since then.
 
 use super::{
-    ACCOUNT_BYTES, LISTING_BYTES, MACHINE_BYTES, OFFER_BYTES, POOL_BYTES, SHARE_BYTES, VOLUME_BYTES,
+    ACCOUNT_BYTES, LISTING_BYTES, MACHINE_BYTES, OFFER_BYTES, POOL_BYTES, RETIRED_MACHINE_BYTES,
+    SHARE_BYTES, VOLUME_BYTES,
 };
 use crate::{ids::AccountId, invariants::ensure, state::State};
 use std::collections::BTreeMap;
@@ -42,9 +43,13 @@ fn count(state: &State, with_key_changes: bool) -> BTreeMap<AccountId, u64> {
     let accounts = state.accounts().filter(|row| row.key.is_some());
     let offers = state.offers().filter(|row| !row.status.ended());
     let jobs = state.records.charges();
+    let machine_bytes = |machine| match state.records.retired_machine(machine) {
+        Some(_) => RETIRED_MACHINE_BYTES,
+        None => MACHINE_BYTES,
+    };
     let all = accounts
         .map(|row| (row.id, ACCOUNT_BYTES))
-        .chain(state.machines().map(|row| (row.owner, MACHINE_BYTES)))
+        .chain(state.machines().map(|row| (row.owner, machine_bytes(row.id))))
         .chain(offers.map(|row| (row.owner, OFFER_BYTES)))
         .chain(state.volumes().map(|row| (row.owner, VOLUME_BYTES)))
         .chain(state.catalog_entries().map(|row| (row.owner, LISTING_BYTES)))

@@ -1,12 +1,13 @@
-//! The command that brings a retired job back into the state.
+//! The command that brings a retired job, or the envelope of a retired machine, back into the state.
 
-use crate::ids::{Hash, JobId};
+use crate::ids::Hash;
 
-/// Keeps a job in the state for another minute, and restores it from its records if it has retired.
+/// Keeps a job in the state for another minute, and restores it from its records if it has retired. For a
+/// machine, the command restores the envelope that names its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recall {
-    /// The job that a later command names.
-    pub job: JobId,
+    /// The job that a later command names, or the machine that signs it.
+    pub id: [u8; 20],
     /// The position after the last record of the tree in which the proofs end.
     pub end: u64,
     /// The records whose rows are restored, in order.

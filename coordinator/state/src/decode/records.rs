@@ -2,7 +2,7 @@
 
 use crate::{
     command::records::{ProvenRecord, Recall},
-    ids::{Hash, JobId},
+    ids::Hash,
     money::Money,
     outcome::{Detail, Refusal},
     rows::{budgets::Budgets, records::RetirementPolicy},
@@ -25,7 +25,7 @@ pub(super) fn recall(c: v1::Recall) -> Result<Recall, Refusal> {
         })
     };
     let records = c.records.into_iter().map(proven).collect::<Result<_, Refusal>>()?;
-    Ok(Recall { job: JobId(bytes("job", &c.job)?), end: c.end, records })
+    Ok(Recall { id: bytes("id", &c.id)?, end: c.end, records })
 }
 
 fn path(hashes: &[Vec<u8>]) -> Result<Vec<Hash>, Refusal> {

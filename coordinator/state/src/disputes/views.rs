@@ -43,6 +43,7 @@ impl State {
     /// Returns whether a machine's worker plays in disputes.
     pub fn plays_disputes(&self, machine: MachineId) -> bool {
         self.abilities(machine).contains(Abilities::DISPUTES)
+            || self.records.retired_machine(machine).is_some_and(|row| row.plays_disputes)
     }
 
     /// Returns whether games decide about a machine's results in a job, so that no vote can.

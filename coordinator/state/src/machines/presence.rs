@@ -15,6 +15,7 @@ use crate::{
     market::{book, index_sync},
     outcome::{Outcome, Refusal},
     power,
+    records::machines::reinstate,
     rows::machines::{Lease, MachineRow},
     state::State,
     steps::members,
@@ -218,6 +219,7 @@ pub(crate) fn online(
     row.online = true;
     row.seen_ms = ctx.now_ms;
     state.machines.online.insert(cmd.machine, ());
+    reinstate(state, ctx.now_ms, cmd.machine);
     unconfirmed::update_newcomer(state, cmd.machine);
     ctx.event("machine.online", cmd.machine, format!("Machine {} is online.", cmd.machine));
     machine_online(state, ctx, cmd.machine);

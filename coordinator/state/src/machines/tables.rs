@@ -3,6 +3,7 @@
 use crate::{
     command::arrays::{Abilities, Features, Programs},
     ids::{AccountId, AgreementId, JobId, MachineId},
+    job_rows::RetiredRows,
     part::subsystem,
     rows::machines::{MachineRow, Slot},
     table::Table,
@@ -96,6 +97,23 @@ impl Machines {
             self.abilities.insert(machine, abilities);
         }
         true
+    }
+
+    /// Returns whether the state has any feature or ability that a machine's worker has declared.
+    pub(crate) fn has_declarations(&self, machine: MachineId) -> bool {
+        self.features.contains(&machine)
+            || self.step_sync.contains(&machine)
+            || self.decoder_features.contains(&machine)
+            || self.abilities.contains(&machine)
+    }
+
+    /// Moves the features and abilities of a retiring machine into `out`.
+    pub(crate) fn take_declarations(&mut self, machine: MachineId, out: &mut RetiredRows) {
+        self.observations.remove(&machine);
+        out.one("features", self.features.remove(&machine).map(|row| (machine, row)));
+        out.one("step_sync", self.step_sync.remove(&machine).map(|()| (machine, ())));
+        out.one("decoder_features", self.decoder_features.remove(&machine).map(|()| (machine, ())));
+        out.one("abilities", self.abilities.remove(&machine).map(|row| (machine, row)));
     }
 
     /// Adds a new machine.

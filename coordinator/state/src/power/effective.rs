@@ -149,7 +149,8 @@ fn catch_up(state: &mut State, machine: MachineId) {
     }
     let mut days = Vec::new();
     row(state, machine).effective.catch_up(now_ms, &policy, |day| days.push(day));
-    if !days.is_empty() {
+    // The power of a retired machine still decays, but the state keeps no history of that.
+    if !days.is_empty() && state.records.retired_machine(machine).is_none() {
         let mut history = state.power.days.get(&machine).cloned().unwrap_or_default();
         history.append(&mut days);
         history.drain(..history.len().saturating_sub(DAYS_KEPT));

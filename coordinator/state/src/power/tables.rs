@@ -2,6 +2,7 @@
 
 use crate::{
     ids::MachineId,
+    job_rows::RetiredRows,
     part::subsystem,
     rows::power::{DailyPower, PowerRow},
     table::Table,
@@ -23,6 +24,11 @@ impl Power {
 
     pub(crate) fn get(&self, machine: &MachineId) -> Option<&PowerRow> {
         self.rows.get(machine)
+    }
+
+    /// Moves the daily power of a retiring machine into `out`.
+    pub(crate) fn take_days(&mut self, machine: MachineId, out: &mut RetiredRows) {
+        out.one("power_days", self.days.remove(&machine).map(|days| (machine, days)));
     }
 
     /// Sets a machine's speeds and power directly, for tests and benchmarks.

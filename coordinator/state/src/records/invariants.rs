@@ -1,6 +1,6 @@
 //! The invariants of retirement: no row outlives its job, and nothing that has ended is forgotten.
 
-use super::{queue, retire};
+use super::{machines, queue, retire};
 use crate::{
     ids::{AgreementId, JobId},
     invariants::ensure,
@@ -21,6 +21,7 @@ pub(crate) fn without_recalled_jobs(state: &State) -> Option<State> {
 
 pub(crate) fn check(state: &State) -> Result<(), String> {
     check_rows(state)?;
+    machines::check(state)?;
     let timers = state.timers.all().filter_map(|timer| {
         let Timer::Retire(retiree, _) = timer else { return None };
         Some(retiree)

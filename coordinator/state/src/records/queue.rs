@@ -34,6 +34,11 @@ impl State {
         self.owner_of(job).is_some() && !self.is_recalled(job)
     }
 
+    /// Returns the agreements that an array job has made for itself. Some of them may have retired.
+    pub fn job_rentals(&self, job: JobId) -> impl Iterator<Item = AgreementId> {
+        self.records.rentals_of(job)
+    }
+
     /// Returns whether a job has retired, and a command has needed a copy of its rows since.
     pub fn is_recalled(&self, job: JobId) -> bool {
         self.records.residents.get(&job).is_some_and(|row| row.is_recalled)

@@ -8,7 +8,7 @@
 
 use super::{
     append::{self, ROOT_LIFE_MS},
-    queue,
+    machines, queue,
     retire::copy_vault_rows,
     tree::{self, TILE_RECORDS},
 };
@@ -21,7 +21,7 @@ use crate::{
         storage::StorageCommand,
     },
     context::Context,
-    ids::{Hash, JobId},
+    ids::{Hash, JobId, MachineId},
     job_rows::RetiredRows,
     outcome::{Outcome, Refusal},
     part::BadPage,
@@ -102,8 +102,15 @@ fn restore_rows(state: &mut State, rows: &v1::TableRows) -> Result<(), BadRecord
 
 /// Keeps a job in the state for a minute, and restores it if it has retired. The refusals are, in
 /// order: a proof is invalid or has expired; the job is absent, and the command lacks its first record.
-pub(crate) fn recall(state: &mut State, ctx: &Context, cmd: &Recall) -> Result<Outcome, Refusal> {
-    let job = cmd.job;
+pub(crate) fn recall(
+    state: &mut State,
+    ctx: &mut Context,
+    cmd: &Recall,
+) -> Result<Outcome, Refusal> {
+    if state.machine(MachineId(cmd.id)).is_some() {
+        return recall_envelope(state, ctx, cmd);
+    }
+    let job = JobId(cmd.id);
     if !state.is_resident(job) {
         let root = append::root_at(state, cmd.end, ctx.now_ms);
         let records: Option<Vec<_>> = cmd.records.iter().map(|of| verify(cmd, of, root?)).collect();
@@ -117,7 +124,19 @@ pub(crate) fn recall(state: &mut State, ctx: &Context, cmd: &Recall) -> Result<O
     Ok(Outcome::DONE)
 }
 
-/// Returns a record if it belongs to the command's job and to the tree with this root.
+/// Restores the envelope of a machine, unless the state has it. The only refusal is that the command
+/// lacks a valid proof of the record with that envelope.
+fn recall_envelope(state: &mut State, ctx: &mut Context, cmd: &Recall) -> Result<Outcome, Refusal> {
+    let machine = MachineId(cmd.id);
+    let Some(position) = state.retired_envelope(machine) else { return Ok(Outcome::DONE) };
+    let proven = cmd.records.iter().find(|of| of.position == position);
+    let root = append::root_at(state, cmd.end, ctx.now_ms);
+    let record = proven.and_then(|of| verify(cmd, of, root?)).ok_or(Refusal::BadProof)?;
+    machines::restore_envelope(state, ctx, machine, &record);
+    Ok(Outcome::DONE)
+}
+
+/// Returns a record if it belongs to the command's subject and to the tree with this root.
 fn verify(cmd: &Recall, proven: &ProvenRecord, root: Hash) -> Option<v1::Record> {
     let ProvenRecord { record, position, tile_records, record_path, tile_path } = proven;
     let (tile, place) = (position / TILE_RECORDS, position % TILE_RECORDS);
@@ -126,12 +145,12 @@ fn verify(cmd: &Recall, proven: &ProvenRecord, root: Hash) -> Option<v1::Record>
         return None;
     }
     let record = v1::Record::decode(record.as_slice()).ok()?;
-    let kinds = [RecordKind::Job, RecordKind::Part, RecordKind::Amendment];
-    (record.id == cmd.job.0 && kinds.contains(&record.kind())).then_some(record)
+    let kinds = [RecordKind::Job, RecordKind::Part, RecordKind::Amendment, RecordKind::Machine];
+    (record.id == cmd.id && kinds.contains(&record.kind())).then_some(record)
 }
 
 fn restore(state: &mut State, ctx: &Context, cmd: &Recall, records: &[v1::Record]) {
-    let job = cmd.job;
+    let job = JobId(cmd.id);
     // The state machine has written every proven record, so its rows are valid.
     for rows in records.iter().flat_map(|record| &record.tables) {
         if !NOT_RECALLED.contains(&rows.table.as_str()) {

@@ -2,9 +2,9 @@
 
 use super::tree::Peaks;
 use crate::{
-    ids::{AgreementId, Hash, JobId},
+    ids::{AgreementId, Hash, JobId, MachineId},
     part::subsystem,
-    rows::records::{Resident, RetiredTotals, Retiree, RetirementPolicy},
+    rows::records::{Resident, RetiredMachine, RetiredTotals, Retiree, RetirementPolicy},
     table::Table,
 };
 use std::sync::Arc;
@@ -30,6 +30,13 @@ subsystem! {
         /// last record.
         pub(super) roots: Table<u64, (Hash, u64), 64> = "record_roots",
         pub(super) totals: Table<(), RetiredTotals, 4> = "retired_totals",
+        /// The machines that have retired and have not returned.
+        pub(super) machines: Table<MachineId, RetiredMachine, 64> = "retired_machines",
+        /// The position of the record with the envelope that names a machine's owner, until a `Recall`
+        /// restores that envelope or the owner signs another one.
+        pub(super) envelopes: Table<MachineId, u64, 64> = "retired_envelopes",
+        /// The last machine that the sweep for departed machines has examined, unless it starts again.
+        pub(super) swept: Table<(), MachineId, 4> = "machine_sweep",
     }
 }
 
@@ -46,6 +53,15 @@ impl Records {
     /// Returns every job in the state with the bytes that it takes from its owner's budget.
     pub(crate) fn charges(&self) -> impl Iterator<Item = (JobId, u64)> {
         self.residents.iter().map(|(job, row)| (*job, row.charged_bytes))
+    }
+
+    pub(crate) fn retired_machine(&self, machine: MachineId) -> Option<&RetiredMachine> {
+        self.machines.get(&machine)
+    }
+
+    /// Notes that no `Recall` needs to restore a machine's envelope.
+    pub(crate) fn forget_envelope(&mut self, machine: MachineId) {
+        self.envelopes.remove(&machine);
     }
 
     pub(super) fn is_pinned(&self, id: [u8; 20]) -> bool {

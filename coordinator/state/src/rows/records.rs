@@ -48,6 +48,15 @@ pub(crate) struct Resident {
     pub(crate) is_recalled: bool,
 }
 
+/// What the state keeps about the record of a retired machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RetiredMachine {
+    /// The position of the machine's newest record.
+    pub(crate) position: u64,
+    /// Whether its worker has ever declared that it plays in disputes, which it cannot take back.
+    pub(crate) plays_disputes: bool,
+}
+
 /// Counts over all retired jobs, for metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetiredTotals {

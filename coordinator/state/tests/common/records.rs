@@ -164,7 +164,7 @@ impl RecordStore {
             }
         };
         let records = records.iter().map(prove).collect();
-        v1::Recall { job: job.0.into(), end: state.records_end(), records }
+        v1::Recall { id: job.0.into(), end: state.records_end(), records }
     }
 
     /// Returns the jobs that have retired.
@@ -210,7 +210,8 @@ impl RecordStore {
         let mut retired = BTreeMap::new();
         for Placed { record, .. } in &self.all {
             let is_recalled = state.is_recalled(JobId(id_of(record)));
-            if record.kind() == RecordKind::Block || is_recalled {
+            // A retired machine keeps its main row.
+            if matches!(record.kind(), RecordKind::Block | RecordKind::Machine) || is_recalled {
                 continue;
             }
             retired.entry(id_of(record)).or_insert(record.kind().as_str_name());

@@ -120,7 +120,7 @@ impl Market {
             "Market/SearchOffers" => self.search_offers(&decode(request))?.encode_to_vec(),
             "Market/ListMachines" => self.list_machines(&decode(request)).encode_to_vec(),
             "Jobs/ListJobs" => self.history.list_jobs(decode(request)).encode_to_vec(),
-            "Cluster/FindId" => self.history.find_id(&decode(request))?.encode_to_vec(),
+            "Cluster/FindId" => self.find_id(&decode(request))?.encode_to_vec(),
             "Jobs/PlanArrays" => self.plan_arrays(&decode(request)).encode_to_vec(),
             "Ledger/Submit" => self.submit(decode(request)).encode_to_vec(),
             "Storage/GetStorage" => v1::GetStorageReply::default().encode_to_vec(),
@@ -184,10 +184,28 @@ impl Market {
         let mut machines: Vec<_> = by_id.into_values().collect();
         machines.retain(|of| request.owner.is_empty() || of.owner == request.owner);
         let total = machines.len() as u32;
+        let mut next_cursor = Vec::new();
         if request.per_page > 0 {
             machines = page(&machines, request.page, request.per_page).cloned().collect();
+        } else {
+            machines.retain(|of| of.id > request.cursor);
+            let limit = if request.limit == 0 { 10_000 } else { request.limit as usize };
+            if machines.len() > limit {
+                machines.truncate(limit);
+                next_cursor.clone_from(&machines[limit - 1].id);
+            }
         }
-        v1::ListMachinesReply { machines, total, online: total }
+        v1::ListMachinesReply { machines, total, online: total, next_cursor }
+    }
+
+    fn find_id(&self, request: &v1::FindIdRequest) -> Result<v1::FindIdReply, Status> {
+        if request.kind != "machine" {
+            return self.history.find_id(request);
+        }
+        let digits = request.digits.to_lowercase();
+        let ids: BTreeSet<_> = self.machines.iter().map(|of| &of.machine.id).collect();
+        let found = ids.into_iter().filter(|id| hex::encode(id).starts_with(&digits));
+        Ok(v1::FindIdReply { ids: found.take(2).cloned().collect() })
     }
 
     /// Answers for a buyer without machines, because the fake has no scheduler.

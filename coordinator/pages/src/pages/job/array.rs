@@ -41,7 +41,7 @@ const FILES: usize = 20;
 const MEMBERS: usize = 50;
 
 /// Returns the page body and whether any task produced files. `can_read` says whether the visitor
-/// may read the output. `agreements` holds all of the owner's agreements if the visitor is the
+/// may read the output. `agreements` holds the job's and all open agreements of the owner if the visitor is the
 /// owner.
 pub(super) async fn content(
     context: &RequestContext,

@@ -14,7 +14,7 @@ use crate::{
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_views::{Workspace, WorkspaceSettings, next_rental_end};
 
-/// Returns the page body. `agreements` holds all of the owner's agreements.
+/// Returns the page body. `agreements` holds the job's agreements and the owner's other open ones.
 pub(super) async fn content(
     context: &RequestContext,
     (job, array): (&v1::Job, &v1::Array),
