@@ -1,14 +1,14 @@
 //! The stored bytes of records. A record never changes, so every later release must open these. If the
 //! state machine writes other bytes, add its new lines and keep the old ones in a file of their own.
 
-use super::with_large_job;
+use super::{machines, with_large_job};
 use crate::{
     common::{World, language},
     format::check,
 };
 use matrixai_proto::v1::{self, RecordKind};
 use matrixai_state::{
-    ids::{AgreementId, JobId, OfferId},
+    ids::{AgreementId, JobId, MachineId, OfferId},
     records::{self, Content},
 };
 use prost::Message as _;
@@ -46,6 +46,7 @@ fn records_keep_their_bytes() {
         ("agreement", first(&market, "r", RecordKind::Agreement)),
         ("volume", first(&volumes, "home", RecordKind::Volume)),
         ("part", part),
+        ("machine", machines::retired().records.all[0].record.clone()),
     ];
     check("records", RECORDS, &records.map(|(name, record)| line(name, &record)).concat());
 }
@@ -69,6 +70,7 @@ fn recorded_bytes_can_be_opened() {
                 state.deletion(id).is_some() && contents == [Content::Deletion]
             }
             "part" => state.array_reports(job, 0).last().unwrap().0 == 2_854,
+            "machine" => state.supports_step_sync(MachineId(id)),
             "block" => state.blocks().count() == 1 && matches!(contents[..], [Content::Receipt(_)]),
             other => panic!("the record {other} is unknown"),
         };

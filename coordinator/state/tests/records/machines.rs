@@ -18,7 +18,8 @@ const NINETY_DAYS: &str = "at +2160h\ntick";
 const DECLARATION: &str =
     "m1: capacity containers=none step_sync=yes disputes=yes encryption=1 => done";
 
-fn retired() -> World {
+/// Returns a world whose only record is that of `m1`.
+pub(super) fn retired() -> World {
     let mut world = language::world_of(DEPARTED);
     run_lines(&mut world, NINETY_DAYS);
     assert!(is_retired(&world));
