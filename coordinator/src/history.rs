@@ -4,9 +4,10 @@
 //! The index is derived data. Each start-up replays the log after the newest snapshot, and
 //! movements that are already indexed are recognised by their sequence number and skipped.
 //! Movements from before a snapshot that was fetched from a peer, or from before the index was
-//! lost, cannot be recovered. The index then records the log entry from which it is complete, and
-//! every statement reports it. A dedicated thread writes the index through a bounded queue. The
-//! apply thread blocks when the queue is full, which bounds the lag.
+//! lost, leave a gap. The index then records the log entry from which it is complete, and every
+//! statement reports it until [`repair`] has fetched the missing movements from the peers. A
+//! dedicated thread writes the index through a bounded queue. The apply thread blocks when the
+//! queue is full, which bounds the lag.
 //!
 //! If the disk rejects writes, the writer keeps its data and retries, and the apply thread does not
 //! wait for it. Movements that arrive while the queue is full are then dropped, which leaves a gap
@@ -15,15 +16,18 @@
 //! [`runs`] defines the layout of rows in files, and [`store`] manages the files.
 
 mod copying;
+mod gaps;
 mod limiter;
 mod location;
+mod offers;
+pub(crate) mod repair;
 mod runs;
 mod shared_index;
 mod statement;
 mod store;
 mod writer;
 
-pub(crate) use copying::{complete_from, copy_index};
+pub(crate) use copying::{complete_from, copy_index, truncate_index};
 pub(crate) use statement::{HistoryError, MovementRecord, Statement};
 
 use crate::{
@@ -34,17 +38,24 @@ use limiter::QueueLimiter;
 use location::IndexLocation;
 use matrixai_protocol::Hash;
 use matrixai_state::{Movement, ids::AccountId};
-use shared_index::SharedIndex;
+use runs::Rows;
+use shared_index::{Reached, SharedIndex};
 use std::{
+    ops::Range,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, Mutex, OnceLock, PoisonError,
         mpsc::{SyncSender, sync_channel},
     },
     thread,
     time::Duration,
 };
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use store::StoreError;
+use tokio::{
+    sync::{Semaphore, watch},
+    task::spawn_blocking,
+    time::timeout,
+};
 use writer::{Entry, QUEUE_MOVEMENTS, Writer, WriterMessage, lag};
 
 /// The maximum number of log entries queued for the index writer.
@@ -61,6 +72,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of ledger movements in one page of an account statement.
 pub(crate) const STATEMENT_MAX: usize = 1_000;
+
+/// The maximum number of peers' requests that are served at once. Each may read a run of 65 MB.
+const PEER_READS_MAX: usize = 2;
 
 /// This coordinator's account statement index. Dropping it stops the writer thread.
 #[derive(Debug)]
@@ -81,6 +95,7 @@ struct Running {
     written: watch::Receiver<u64>,
     /// The index of the newest dropped entry, and the total number of movements up to it.
     dropped: Mutex<Option<(u64, u64)>>,
+    peer_reads: Arc<Semaphore>,
 }
 
 impl Running {
@@ -139,15 +154,13 @@ impl History {
         let (queue, entries) = sync_channel(QUEUE_ENTRIES + QUEUE_CONTROL_SLOTS);
         let (progress, written) = watch::channel(0);
         let limiter = Arc::new(QueueLimiter::new(QUEUE_ENTRIES, QUEUE_MOVEMENTS));
-        let index_files = Arc::new(SharedIndex { store, meta: RwLock::new(meta) });
-        let (metrics, reached) = (self.metrics.clone(), (index, movements));
+        let index_files = Arc::new(SharedIndex::new(store, meta, Reached { index, movements }));
         let writer = Writer {
             index_files: index_files.clone(),
             location,
             progress,
-            metrics,
+            metrics: self.metrics.clone(),
             limiter: limiter.clone(),
-            reached,
         };
         thread::Builder::new()
             .name("history".to_owned())
@@ -155,7 +168,14 @@ impl History {
             .map_err(|error| failed("start the writer of", error.to_string()))?;
         let first = self
             .running
-            .set(Running { index_files, queue, limiter, written, dropped: Mutex::default() })
+            .set(Running {
+                index_files,
+                queue,
+                limiter,
+                written,
+                dropped: Mutex::default(),
+                peer_reads: Arc::new(Semaphore::new(PEER_READS_MAX)),
+            })
             .is_ok();
         assert!(first, "the statement index is started once");
         self.skip_to(index, movements);
@@ -188,7 +208,7 @@ impl History {
     }
 
     /// Records that the state was replaced by a snapshot at log entry `index`, with `movements`
-    /// movements in total. Movements not yet indexed remain a permanent gap.
+    /// movements in total. Movements not yet indexed leave a gap.
     ///
     /// # Panics
     /// Panics before [`History::start`].
@@ -217,7 +237,7 @@ impl History {
     ///
     /// # Errors
     /// Returns [`HistoryError::Behind`] if the wait times out, and [`HistoryError::Unreadable`] if
-    /// the disk fails.
+    /// the disk fails. A damaged run then becomes a gap, so later statements succeed.
     pub(crate) async fn statement(
         &self,
         account: AccountId,
@@ -237,18 +257,65 @@ impl History {
                 });
             }
         }
-        let index_files = running.index_files.clone();
-        let read =
-            spawn_blocking(move || index_files.read(account, before, limit.min(STATEMENT_MAX)))
-                .await;
-        match read {
-            Ok(Ok(statement)) => Ok(statement),
-            Ok(Err(error)) => {
-                tracing::error!(%error, "cannot read the account statement index");
-                Err(HistoryError::Unreadable)
-            }
-            Err(_) => Err(HistoryError::Stopped),
+        self.with_index(move |index| index.read(account, before, limit.min(STATEMENT_MAX))).await
+    }
+
+    /// Answers a peer's request for the rows with these sequence numbers.
+    ///
+    /// # Errors
+    /// Returns [`HistoryError::Unreadable`] if the disk fails.
+    pub(crate) async fn serve(&self, sequences: Range<u64>) -> Result<Vec<u8>, HistoryError> {
+        let reads = self.running.get().ok_or(HistoryError::Stopped)?.peer_reads.clone();
+        let permit = reads.acquire_owned().await.map_err(|_| HistoryError::Stopped)?;
+        self.with_index(move |index| {
+            let _permit = permit;
+            index.serve(sequences)
+        })
+        .await
+    }
+
+    /// Returns the sequence numbers that should be fetched next, if the index has a gap.
+    async fn missing(&self) -> Result<Option<Range<u64>>, HistoryError> {
+        self.with_index(SharedIndex::missing).await
+    }
+
+    /// Stores verified rows at the end of the newest gap, and returns whether they belonged there.
+    async fn insert(&self, rows: Rows) -> Result<bool, HistoryError> {
+        self.with_index(move |index| index.insert(rows)).await
+    }
+
+    /// Waits until a gap has opened since the last call.
+    async fn gap_opened(&self) {
+        match self.running.get() {
+            Some(running) => running.index_files.gap_opened.notified().await,
+            None => std::future::pending().await,
         }
+    }
+
+    /// Runs a function on a thread that may block, and discards a damaged run that it meets.
+    async fn with_index<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&SharedIndex) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, HistoryError> {
+        let index = self.running.get().ok_or(HistoryError::Stopped)?.index_files.clone();
+        let metrics = self.metrics.clone();
+        let run =
+            move || {
+                work(&index).map_err(|error| {
+                match index.discard_damaged(&error) {
+                    Ok(true) => {
+                        metrics.history_rebuilds.inc();
+                        tracing::error!(%error, "a file of the account statement index has been \
+                            quarantined; its movements will be fetched from the peers");
+                    }
+                    Ok(false) => tracing::warn!(%error, "cannot use the account statement index"),
+                    Err(cause) => tracing::error!(%error, %cause, "cannot quarantine a file of the \
+                        account statement index"),
+                }
+                HistoryError::Unreadable
+            })
+            };
+        spawn_blocking(run).await.map_err(|_| HistoryError::Stopped)?
     }
 }
 
@@ -270,5 +337,7 @@ fn record(index: u64, now_ms: u64, movement: Movement) -> MovementRecord {
     }
 }
 
+#[cfg(test)]
+mod repair_tests;
 #[cfg(test)]
 mod tests;

@@ -112,6 +112,17 @@ impl peer_server::Peer for PeerService {
         Ok(Response::new(served.await??))
     }
 
+    async fn fetch_movements(
+        &self,
+        request: Request<v1::FetchMovementsRequest>,
+    ) -> Result<Response<v1::FetchMovementsReply>, Status> {
+        let v1::FetchMovementsRequest { claim, first, end } = request.get_ref().clone();
+        self.shared.check_peer_claim(claim.as_ref(), request.extensions().get())?;
+        let rows = self.shared.history().serve(first..end).await;
+        let rows = rows.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(v1::FetchMovementsReply { rows }))
+    }
+
     async fn fetch_segment(
         &self,
         request: Request<FetchSegmentRequest>,

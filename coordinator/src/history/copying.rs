@@ -5,9 +5,10 @@
 
 use super::{
     location::{IndexLocation, Meta},
+    runs::Rows,
     store::{Store, StoreError},
 };
-use crate::files::{FilesError, OsFiles};
+use crate::files::OsFiles;
 use matrixai_protocol::Hash;
 use std::{
     collections::BTreeSet,
@@ -34,7 +35,8 @@ pub(crate) fn copy_index(
     let at = |dir: &Path| IndexLocation { dir: dir.into(), files: Arc::new(OsFiles), cluster_id };
     let (source, (store, meta)) = (at(source), at(target).open()?);
     let (mut copy, started) = (Destination { store, meta, done: BTreeSet::new() }, Instant::now());
-    let complete_from = loop {
+    let mut complete_from = 0;
+    loop {
         let (store, meta) = source.read()?;
         if meta.sequence < movements {
             if started.elapsed() > CATCH_UP_TIMEOUT {
@@ -46,18 +48,55 @@ pub(crate) fn copy_index(
             thread::sleep(POLL_INTERVAL);
             continue;
         }
+        // The coordinator may fill a gap after the copy has passed it, so the highest value counts.
+        complete_from = meta.complete_from.max(complete_from);
         match copy.extend(&store, &meta, movements) {
-            Ok(()) => break meta.complete_from,
+            Ok(()) => break,
             // The coordinator has merged a run into a newer one meanwhile.
-            Err(StoreError::File(FilesError::Missing { .. }))
-                if source.read()?.1.runs != meta.runs => {}
+            Err(StoreError::Damaged { run, .. }) if !source.read()?.1.runs.ids().contains(&run) => {
+            }
             Err(error) => return Err(error.to_string()),
         }
+    }
+    end_at(&copy.store, Meta { complete_from, ..copy.meta }, (index, movements))
+}
+
+/// Removes all but the first `movements` movements, which are those up to log entry `index`, from the index
+/// of a stopped coordinator. The next start-up deletes the files that are no longer used.
+///
+/// # Errors
+/// Fails, and leaves the index as it was, if it is damaged or cannot be written.
+pub(crate) fn truncate_index(
+    dir: &Path,
+    cluster_id: Hash,
+    (index, movements): (u64, u64),
+) -> Result<(), String> {
+    let location = IndexLocation { dir: dir.into(), files: Arc::new(OsFiles), cluster_id };
+    let (store, mut meta) = location.read()?;
+    if meta.sequence <= movements {
+        return Ok(());
+    }
+    let mut kept = Rows::default();
+    while kept.len() == 0
+        && let Some(run) = meta.runs.list().last().copied()
+    {
+        run.read_range(&store, &(1..movements + 1), &mut kept)
+            .map_err(|error| error.to_string())?;
+        meta.runs.remove(meta.runs.list().len() - 1);
+    }
+    meta.runs.add(&store, &mut kept).map_err(|error| error.to_string())?;
+    end_at(&store, meta, (index, movements))
+}
+
+/// Writes the metadata of an index whose runs have no rows after log entry `index`.
+fn end_at(store: &Store, meta: Meta, (index, movements): (u64, u64)) -> Result<(), String> {
+    let complete_from = match meta.runs.rows() == movements {
+        true => 0,
+        false => meta.complete_from.min(index.saturating_add(1)),
     };
-    let complete_from = complete_from.min(index.saturating_add(1));
-    let meta = Meta { sequence: movements, complete_from, ..copy.meta };
+    let meta = Meta { sequence: movements, complete_from, ..meta };
     let bytes = postcard::to_allocvec(&meta).map_err(|error| error.to_string())?;
-    copy.store.write_metadata(&bytes).map_err(|error| error.to_string())
+    store.write_metadata(&bytes).map_err(|error| error.to_string())
 }
 
 /// Returns the log entry from which an index has all movements, or 0 if it has no gap.
@@ -78,17 +117,18 @@ struct Destination {
 }
 
 impl Destination {
-    /// Appends the source's rows up to the sequence number `last`. Runs with higher ids hold newer rows.
+    /// Appends the source's rows up to the sequence number `last`.
     fn extend(&mut self, store: &Store, meta: &Meta, last: u64) -> Result<(), StoreError> {
-        for id in meta.runs.ids() {
-            if self.done.contains(&id) {
+        for run in meta.runs.list() {
+            if self.done.contains(&run.id) {
                 continue;
             }
-            let mut rows = meta.runs.select(store, id, &(self.meta.sequence + 1..=last))?;
+            let mut rows = Rows::default();
+            run.read_range(store, &(self.meta.sequence + 1..last.saturating_add(1)), &mut rows)?;
             self.meta.sequence = rows.newest().unwrap_or(self.meta.sequence);
             let merged = self.meta.runs.add(&self.store, &mut rows)?;
             self.store.remove(&merged)?;
-            self.done.insert(id);
+            self.done.insert(run.id);
         }
         Ok(())
     }

@@ -26,8 +26,8 @@ pub(super) struct Meta {
     /// The sequence number of the newest movement that is indexed or lost in a gap; 0 if there is
     /// none.
     pub(super) sequence: u64,
-    /// The log index from which all movements up to `sequence` are indexed; 0 if there has never
-    /// been a gap.
+    /// The log index from which all movements up to `sequence` are indexed; 0 if there is no
+    /// gap.
     pub(super) complete_from: u64,
     pub(super) runs: Runs,
 }

@@ -4,8 +4,8 @@
 //! first. Eight runs of one level are merged into one of the next level, up to a size limit that
 //! bounds the merge's memory, so the number of runs stays small.
 //!
-//! Rows arrive in sequence order and only adjacent runs are merged, so runs hold disjoint,
-//! ascending ranges of sequence numbers. A merge copies rows without decoding them. A row consists
+//! New rows are appended, the rows of a gap are inserted at their position, and only adjacent runs
+//! are merged, so runs hold disjoint, ascending ranges of sequence numbers. A merge copies rows without decoding them. A row consists
 //! of its account (20 bytes), its sequence number (8, big-endian), the length of its body (4,
 //! little-endian) and the body, which only reads decode.
 
@@ -13,14 +13,17 @@ use super::{
     statement::MovementRecord,
     store::{Row, RunFile, Store, StoreError},
 };
+use matrixai_protocol::{Hash, sha256};
 use matrixai_state::{Movement, effect::Reference, ids::AccountId};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{collections::BTreeSet, ops::Range};
 
 /// The number of sorted runs of one level of the account statement index that are merged together.
 const MERGE_FAN_IN: usize = 8;
 /// The maximum number of rows in a merged run, about 65 MB.
 const RUN_ROWS_MAX: u64 = 3 << 17;
+/// The level of a run that has filled a gap. New rows are never merged with it.
+const INSERTED_LEVEL: u32 = u32::MAX;
 /// The number of rows for which buffer capacity is retained between runs.
 const RETAINED_ROWS: usize = 1 << 16;
 /// The size in bytes of the header of a row in the account statement index.
@@ -34,11 +37,20 @@ pub(super) struct Runs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Run {
-    id: u64,
+pub(super) struct Run {
+    pub(super) id: u64,
     level: u32,
-    rows: u64,
+    pub(super) rows: u64,
     bytes: u64,
+}
+
+/// The sequence numbers of some rows.
+#[derive(Debug)]
+pub(super) struct Extent {
+    /// The ranges of consecutive numbers, in ascending order.
+    pub(super) ranges: Vec<Range<u64>>,
+    /// The log entry that caused the oldest row.
+    pub(super) first_index: u64,
 }
 
 /// A buffer of encoded rows of the account statement index.
@@ -122,6 +134,67 @@ impl Rows {
         self.spans.iter().map(|span| span.sequence).max()
     }
 
+    /// Returns the lowest sequence number of the rows.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.spans.iter().map(|span| span.sequence).min()
+    }
+
+    /// Keeps only the rows with these sequence numbers.
+    pub(super) fn retain(&mut self, sequences: &Range<u64>) {
+        self.spans.retain(|span| sequences.contains(&span.sequence));
+    }
+
+    /// Returns the sequence numbers of the rows, or `None` if there are no rows.
+    pub(super) fn extent(&self) -> Result<Option<Extent>, StoreError> {
+        let Some(oldest) = self.spans.iter().min_by_key(|span| span.sequence) else {
+            return Ok(None);
+        };
+        let first_index =
+            record(*oldest, &self.bytes[oldest.start + HEAD_BYTES..oldest.end])?.index;
+        let mut sequences: Vec<u64> = self.spans.iter().map(|span| span.sequence).collect();
+        sequences.sort_unstable();
+        let ranges = sequences
+            .chunk_by(|a, b| a.checked_add(1) == Some(*b))
+            .map(|chunk| chunk[0]..chunk[0].saturating_add(chunk.len() as u64));
+        Ok(Some(Extent { ranges: ranges.collect(), first_index }))
+    }
+
+    /// Encodes the rows that precede the sequence number `end` without a gap, in ascending order. The
+    /// oldest ones are left out if they exceed `bytes_max`.
+    pub(super) fn encode_consecutive(mut self, end: u64, bytes_max: usize) -> Vec<u8> {
+        self.spans.sort_unstable_by_key(|span| span.sequence);
+        let (mut count, mut bytes) = (0, 0);
+        for (span, expected) in self.spans.iter().rev().zip((0..end).rev()) {
+            bytes += span.end - span.start;
+            if span.sequence != expected || bytes > bytes_max {
+                break;
+            }
+            count += 1;
+        }
+        let spans = &self.spans[self.spans.len() - count..];
+        Vec::from_iter(spans.iter().map(|span| &self.bytes[span.start..span.end])).concat()
+    }
+
+    /// Decodes the result of [`Self::encode_consecutive`]. Returns `None` unless there are rows, all
+    /// of them are well-formed, and their sequence numbers are exactly the last ones of `wanted`.
+    pub(super) fn decode_consecutive(encoded: &[u8], wanted: &Range<u64>) -> Option<Self> {
+        let mut rows = Self { bytes: encoded.to_vec(), spans: Vec::new() };
+        for row in rows_of(encoded) {
+            let (span, body) = row.ok()?;
+            record(span, body).ok()?;
+            rows.spans.push(span);
+        }
+        let first = wanted.end.checked_sub(rows.len() as u64)?;
+        let is_consecutive = rows.spans.iter().map(|span| span.sequence).eq(first..wanted.end);
+        (wanted.contains(&first) && is_consecutive).then_some(rows)
+    }
+
+    /// Hashes the result of [`Self::decode_consecutive`] from a sequence number on, if it has that row.
+    pub(super) fn hash_from(&self, sequence: u64) -> Option<Hash> {
+        let first = self.spans.iter().find(|span| span.sequence == sequence)?;
+        Some(sha256(&[&self.bytes[first.start..]]))
+    }
+
     /// Appends the already encoded rows of a block.
     fn append(&mut self, block: &[u8]) -> Result<(), StoreError> {
         let base = self.bytes.len();
@@ -183,33 +256,77 @@ impl Runs {
         for run in &merged {
             rows.append(&store.rows(run.file())?)?;
         }
-        let count = rows.len() as u64;
-        let RunFile { id, rows_bytes } = store.create(self.next, rows.sorted())?;
-        let run = Run { id, level, rows: count, bytes: rows_bytes };
-        rows.clear();
-        self.next += 1;
+        let run = self.write(store, level, rows)?;
         self.runs.push(run);
         Ok(merged.iter().map(|run| run.id).collect())
+    }
+
+    /// Writes the rows of a gap as a new run before the run at `position`. If the gap lies inside that
+    /// run, `split_at` is a sequence number in the gap. Returns the ids of the replaced runs.
+    pub(super) fn insert(
+        &mut self,
+        store: &Store,
+        mut position: usize,
+        split_at: Option<u64>,
+        rows: &mut Rows,
+    ) -> Result<Vec<u64>, StoreError> {
+        let mut replaced = Vec::new();
+        if let Some(sequence) = split_at {
+            let (run, mut older) = (self.runs[position], Rows::default());
+            store.check_space(run.bytes)?;
+            run.read_range(store, &(0..sequence), &mut older)?;
+            run.read_range(store, &(sequence..u64::MAX), rows)?;
+            self.runs[position] = self.write(store, INSERTED_LEVEL, &mut older)?;
+            replaced.push(run.id);
+            position += 1;
+        }
+        // Merging only with runs that are no larger rewrites each row a logarithmic number of times.
+        while let Some(run) = self.runs.get(position).copied()
+            && run.rows <= rows.len() as u64
+            && run.rows + rows.len() as u64 <= RUN_ROWS_MAX
+        {
+            run.read_range(store, &(0..u64::MAX), rows)?;
+            self.runs.remove(position);
+            replaced.push(run.id);
+        }
+        store.check_space(rows.bytes.len() as u64)?;
+        let run = self.write(store, INSERTED_LEVEL, rows)?;
+        self.runs.insert(position, run);
+        Ok(replaced)
+    }
+
+    /// Writes the file of a new run, and empties the buffer.
+    fn write(&mut self, store: &Store, level: u32, rows: &mut Rows) -> Result<Run, StoreError> {
+        let count = rows.len() as u64;
+        let RunFile { id, rows_bytes } = store.create(self.next, rows.sorted())?;
+        rows.clear();
+        self.next += 1;
+        Ok(Run { id, level, rows: count, bytes: rows_bytes })
+    }
+
+    /// Removes the run at a position from the list.
+    pub(super) fn remove(&mut self, position: usize) {
+        self.runs.remove(position);
+    }
+
+    /// Returns an empty list that does not use the ids of these runs again.
+    pub(super) fn emptied(&self) -> Self {
+        Self { next: self.next, runs: Vec::new() }
+    }
+
+    /// Returns the runs in ascending sequence order, which may differ from the order of their ids.
+    pub(super) fn list(&self) -> &[Run] {
+        &self.runs
+    }
+
+    /// Returns the total number of rows.
+    pub(super) fn rows(&self) -> u64 {
+        self.runs.iter().map(|run| run.rows).sum()
     }
 
     /// Returns the ids of all sorted runs in the account statement index.
     pub(super) fn ids(&self) -> BTreeSet<u64> {
         self.runs.iter().map(|run| run.id).collect()
-    }
-
-    /// Returns the rows of one run that have these sequence numbers.
-    pub(super) fn select(
-        &self,
-        store: &Store,
-        id: u64,
-        sequences: &RangeInclusive<u64>,
-    ) -> Result<Rows, StoreError> {
-        let mut rows = Rows::default();
-        for run in self.runs.iter().filter(|run| run.id == id) {
-            rows.append(&store.rows(run.file())?)?;
-        }
-        rows.spans.retain(|span| sequences.contains(&span.sequence));
-        Ok(rows)
     }
 
     /// Returns the position of the first run of `level` to merge with `rows` new rows, if that
@@ -236,25 +353,8 @@ impl Runs {
     ) -> Result<Vec<MovementRecord>, StoreError> {
         let mut found = Vec::new();
         for run in self.runs.iter().rev() {
-            let blocks = store.blocks(run.file())?;
-            // The scan goes backwards from the last block that can hold a matching row to the block
-            // that starts before the account.
-            let end =
-                blocks.partition_point(|block| (block.account, block.sequence) < (account, before));
-            for block in blocks[..end].iter().rev() {
-                let rows = store.block(run.id, block)?;
-                let mut wanted = Vec::new();
-                for row in rows_of(&rows) {
-                    let (span, body) = row?;
-                    if span.account == account && span.sequence < before {
-                        wanted.push(record(span, body)?);
-                    }
-                }
-                found.extend(wanted.into_iter().rev());
-                if found.len() >= limit || block.account < account {
-                    break;
-                }
-            }
+            run.read_account(store, (account, before), limit, &mut found)
+                .map_err(|error| error.in_run(run.id))?;
             if found.len() >= limit {
                 break;
             }
@@ -264,7 +364,80 @@ impl Runs {
     }
 }
 
+impl Extent {
+    /// Returns the lowest sequence number.
+    pub(super) fn first(&self) -> u64 {
+        self.ranges.first().map_or(0, |range| range.start)
+    }
+
+    /// Returns the number after the highest sequence number.
+    pub(super) fn end(&self) -> u64 {
+        self.ranges.last().map_or(0, |range| range.end)
+    }
+}
+
 impl Run {
+    /// Reads the whole run to find its sequence numbers.
+    pub(super) fn extent(&self, store: &Store) -> Result<Extent, StoreError> {
+        let mut rows = Rows::default();
+        self.read_range(store, &(0..u64::MAX), &mut rows)?;
+        let extent = rows.extent()?.filter(|_| rows.len() as u64 == self.rows);
+        extent.ok_or_else(|| StoreError::Format("rows are missing".to_owned()).in_run(self.id))
+    }
+
+    /// Appends the rows that have these sequence numbers to a buffer, and checks that they decode.
+    pub(super) fn read_range(
+        &self,
+        store: &Store,
+        sequences: &Range<u64>,
+        rows: &mut Rows,
+    ) -> Result<(), StoreError> {
+        let mut read = || -> Result<(), StoreError> {
+            for block in store.blocks(self.file())? {
+                let block = store.block(self.id, &block)?;
+                for row in rows_of(&block) {
+                    let (span, body) = row?;
+                    if sequences.contains(&span.sequence) {
+                        postcard::from_bytes::<RowBody<&str>>(body).map_err(malformed)?;
+                        rows.append(&block[span.start..span.end])?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        read().map_err(|error| error.in_run(self.id))
+    }
+
+    /// Appends an account's rows before a sequence number, newest first, until there are `limit` or more.
+    fn read_account(
+        &self,
+        store: &Store,
+        (account, before): (AccountId, u64),
+        limit: usize,
+        found: &mut Vec<MovementRecord>,
+    ) -> Result<(), StoreError> {
+        let blocks = store.blocks(self.file())?;
+        // The scan goes backwards from the last block that can hold a matching row to the block
+        // that starts before the account.
+        let end =
+            blocks.partition_point(|block| (block.account, block.sequence) < (account, before));
+        for block in blocks[..end].iter().rev() {
+            let rows = store.block(self.id, block)?;
+            let mut wanted = Vec::new();
+            for row in rows_of(&rows) {
+                let (span, body) = row?;
+                if span.account == account && span.sequence < before {
+                    wanted.push(record(span, body)?);
+                }
+            }
+            found.extend(wanted.into_iter().rev());
+            if found.len() >= limit || block.account < account {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn file(&self) -> RunFile {
         RunFile { id: self.id, rows_bytes: self.bytes }
     }
@@ -328,64 +501,4 @@ fn malformed(error: postcard::Error) -> StoreError {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::files::OsFiles;
-    use matrixai_state::{effect::Cause, money::Money};
-    use std::sync::Arc;
-
-    fn movement(sequence: u64, account: u8) -> Movement {
-        let memo = "m".repeat(usize::from(account));
-        Movement {
-            sequence,
-            account: AccountId([account; 20]),
-            counterparty: (account > 3).then_some(AccountId([9; 20])),
-            cause: Cause::Transfer,
-            balance_change: -1,
-            held_change: 0,
-            balance: Money::minor(u128::from(sequence)).unwrap(),
-            held: Money::ZERO,
-            reference: None,
-            memo: (!memo.is_empty()).then(|| memo.as_str().into()),
-        }
-    }
-
-    #[test]
-    fn reads_match_a_plain_list_after_any_merges() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), Arc::new(OsFiles)).unwrap();
-        let (mut runs, mut all, mut sequence, mut max_runs) = (Runs::default(), Vec::new(), 0, 0);
-        for round in 0_u64..200 {
-            let mut rows = Rows::default();
-            for span in 0..=(round * 7 % 40) {
-                sequence += 1;
-                let movement =
-                    movement(sequence, u8::try_from((round + span * span) % 11).unwrap());
-                rows.push(round, 7, &movement).unwrap();
-                all.push(crate::history::record(round, 7, movement));
-            }
-            let obsolete = runs.add(&store, &mut rows).unwrap();
-            store.remove(&obsolete).unwrap();
-            max_runs = max_runs.max(runs.runs.len());
-        }
-        assert!(max_runs <= 3 * MERGE_FAN_IN, "{max_runs} runs");
-        for account in 0..12 {
-            for (before, limit) in
-                [(u64::MAX, 1_000_000), (u64::MAX, 3), (sequence / 2, 7), (1, 5), (0, 5)]
-            {
-                let id = AccountId([account; 20]);
-                let of = all.iter().rev().filter(|row| row.account == id && row.sequence < before);
-                let wanted: Vec<MovementRecord> = of.take(limit).cloned().collect();
-                assert_eq!(
-                    runs.read(&store, id, before, limit).unwrap(),
-                    wanted,
-                    "{account} {before} {limit}"
-                );
-            }
-        }
-        store.retain(&runs.ids()).unwrap();
-        let rows: u64 = runs.runs.iter().map(|run| run.rows).sum();
-        assert_eq!(rows, all.len() as u64);
-    }
-}
+mod tests;

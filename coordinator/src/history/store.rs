@@ -37,6 +37,20 @@ pub(super) enum StoreError {
     /// The stored data of the account statement index is malformed.
     #[error("{0}")]
     Format(String),
+    /// The file of one run is missing, unreadable or malformed.
+    #[error("run {run} is damaged: {reason}")]
+    Damaged { run: u64, reason: String },
+}
+
+impl StoreError {
+    /// Attributes an error from reading a run to that run, unless a later attempt may succeed.
+    pub(super) fn in_run(self, run: u64) -> Self {
+        match self {
+            Self::File(FilesError::Missing { .. } | FilesError::Unreadable { .. })
+            | Self::Format(_) => Self::Damaged { run, reason: self.to_string() },
+            Self::File(_) | Self::Damaged { .. } => self,
+        }
+    }
 }
 
 /// The directory of the statement index.
@@ -173,6 +187,11 @@ impl Store {
     /// Removes the files of sorted runs that the account statement index no longer references.
     pub(super) fn remove(&self, runs: &[u64]) -> Result<(), StoreError> {
         Ok(runs.iter().try_for_each(|run| self.files.remove(&self.path(*run)))?)
+    }
+
+    /// Keeps the file of a damaged run as `damaged.run`, in place of the previous one.
+    pub(super) fn quarantine(&self, run: u64) -> Result<(), FilesError> {
+        self.files.rename(&self.path(run), &self.metadata.with_file_name("damaged.run"))
     }
 
     /// Removes the files of all other runs, and checks that the files of these runs exist.

@@ -6,7 +6,7 @@ use super::{
     limiter::QueueLimiter,
     location::{IndexLocation, Meta},
     runs::Rows,
-    shared_index::SharedIndex,
+    shared_index::{Reached, SharedIndex},
     store::StoreError,
 };
 use crate::{files::FilesError, telemetry::Metrics};
@@ -66,21 +66,17 @@ pub(super) struct Writer {
     pub(super) progress: watch::Sender<u64>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) limiter: Arc<QueueLimiter>,
-    /// The newest written log entry and the total number of movements up to it. A replacement index
-    /// is complete from there.
-    pub(super) reached: (u64, u64),
 }
 
 impl Writer {
-    pub(super) fn run(mut self, input: &Receiver<WriterMessage>) {
+    pub(super) fn run(self, input: &Receiver<WriterMessage>) {
         let mut rows = Rows::default();
         while let Ok(first) = input.recv() {
             let mut batch = collect_batch(first, input);
             if !self.write_with_retries(&mut batch, input, &mut rows) {
                 return;
             }
-            let Batch { entries, index, movements, movement_count, .. } = batch;
-            self.reached = (index.max(self.reached.0), movement_count.max(self.reached.1));
+            let Batch { entries, index, movements, .. } = batch;
             self.limiter.release(entries, movements);
             if movements < BUSY_MOVEMENTS {
                 rows = Rows::default();
@@ -104,7 +100,7 @@ impl Writer {
         rows: &mut Rows,
     ) -> bool {
         let (mut failures, mut last_error) = (0, String::new());
-        while let Err(error) = self.write(&batch.messages, rows) {
+        while let Err(error) = self.write(batch, rows) {
             let message = error.to_string();
             if last_error != message {
                 tracing::error!(
@@ -119,15 +115,17 @@ impl Writer {
                 }
                 StoreError::File(_) if failures < FAILURES_MAX => failures += 1,
                 // Unreadable data or a persistent failure means that the index is corrupt.
-                StoreError::File(_) | StoreError::Format(_) => match self.rebuild(&last_error) {
-                    Ok(()) => {
-                        failures = 0;
-                        continue;
+                StoreError::File(_) | StoreError::Format(_) | StoreError::Damaged { .. } => {
+                    match self.rebuild(&last_error) {
+                        Ok(()) => {
+                            failures = 0;
+                            continue;
+                        }
+                        Err(error) => {
+                            tracing::debug!(%error, "cannot create even an empty statement index")
+                        }
                     }
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot create even an empty statement index")
-                    }
-                },
+                }
             }
             self.limiter.stalled(true);
             if !batch.wait(input) {
@@ -142,12 +140,13 @@ impl Writer {
         true
     }
 
-    fn write(&self, input: &[WriterMessage], rows: &mut Rows) -> Result<(), StoreError> {
+    fn write(&self, batch: &Batch, rows: &mut Rows) -> Result<(), StoreError> {
         // The buffer may still hold rows from a failed attempt.
         rows.clear();
-        let known = self.index_files.meta.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut reached = self.index_files.lock_for_writing();
+        let known = self.index_files.current();
         let mut meta = known.clone();
-        for input in input {
+        for input in &batch.messages {
             match input {
                 WriterMessage::Snapshot { index, movements } if *movements > meta.sequence => {
                     meta = Meta {
@@ -158,7 +157,7 @@ impl Writer {
                     tracing::warn!(
                         index,
                         "the statement index has a gap up to this log entry, because a snapshot \
-                         replaced those entries or the disk was full"
+                         replaced those entries or the disk was full; it will be filled from the peers"
                     );
                 }
                 WriterMessage::Snapshot { .. } | WriterMessage::Flush => {}
@@ -174,26 +173,19 @@ impl Writer {
                 }
             }
         }
-        if meta == known {
-            return Ok(());
+        if meta != known {
+            let replaced = meta.runs.add(&self.index_files.store, rows)?;
+            self.index_files.commit(meta, &replaced)?;
         }
-        let store = &self.index_files.store;
-        let replaced = meta.runs.add(store, rows)?;
-        store.write_metadata(
-            &postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?,
-        )?;
-        // Acquiring the write lock guarantees that no reader is still using the replaced runs.
-        *self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner) = meta;
-        if let Err(error) = store.remove(&replaced) {
-            tracing::warn!(%error, "could not remove merged statement files; the next start-up \
-                will remove them");
-        }
+        reached.index = reached.index.max(batch.index);
+        reached.movements = reached.movements.max(batch.movement_count);
         Ok(())
     }
 
     /// Quarantines the index and starts an empty one, provided that the disk accepts writes at all.
     /// If it does not, the index is not at fault.
     fn rebuild(&self, reason: &str) -> Result<(), StoreError> {
+        let reached = self.index_files.lock_for_writing();
         let mut known = self.index_files.meta.write().unwrap_or_else(PoisonError::into_inner);
         self.location.probe()?;
         tracing::error!(path = %self.location.dir.display(), reason, "the account statement index \
@@ -201,9 +193,10 @@ impl Writer {
         self.metrics.history_rebuilds.inc();
         self.location.quarantine().map_err(|error| StoreError::Format(error.to_string()))?;
         let (_, empty) = self.location.open().map_err(StoreError::Format)?;
-        let (index, movements) = self.reached;
+        let Reached { index, movements } = *reached;
         let complete_from = if movements > 0 { index.saturating_add(1) } else { 0 };
-        *known = Meta { sequence: movements, complete_from, ..empty };
+        *known = Meta { sequence: movements, complete_from, runs: known.runs.emptied(), ..empty };
+        self.index_files.gap_opened.notify_one();
         Ok(())
     }
 }

@@ -15,5 +15,6 @@ mod sessions;
 mod sharing;
 mod site;
 mod snapshots;
+mod statements;
 mod streamed;
 mod tls;
