@@ -71,6 +71,7 @@ pub mod gate;
 mod logging;
 mod members;
 mod node;
+pub mod offline;
 mod output;
 pub mod plants;
 mod reads;

@@ -9,7 +9,7 @@
 use crate::{
     certification::{NodeKeyring, scope},
     data_dir::{DataDir, Restored},
-    files::{Files as _, OsFiles},
+    files::{Files as _, FilesError, OsFiles},
     snapshots::{SnapshotHeader, SnapshotRef, SnapshotStore},
 };
 pub use matrixai_consensus::gate::{Evidence, recovery::Report};
@@ -165,14 +165,7 @@ pub fn recover(
         (staged.reference.clone(), staged.state.state());
 
     let old_files = data.join(format!("before-{}", hex::encode(&era[..4])));
-    OsFiles.create_dir(&old_files).map_err(text)?;
-    for path in [dir.raft(), dir.segments(), dir.snapshots()] {
-        let moved = old_files.join(path.file_name().unwrap_or_default());
-        if path.exists() && !moved.exists() {
-            OsFiles.rename(&path, &moved).map_err(text)?;
-        }
-    }
-    OsFiles.sync_dir(&old_files).map_err(text)?;
+    move_era_files(dir, &old_files).map_err(text)?;
     OsFiles.create_dir(&dir.snapshots()).map_err(text)?;
     let name = staged.reference.name();
     crate::backup::copy(&staging_path.join(&name), &dir.snapshots(), &staged.reference)
@@ -185,6 +178,18 @@ pub fn recover(
         .and_then(|()| fs::remove_dir_all(&staging_path))
         .map_err(text)?;
     Ok(Recovered { era, index, tolerates: state.tolerates(), snapshot, old_files })
+}
+
+/// Moves the log, the archive and the snapshots of an ending era into `old_files`. It can be repeated.
+pub(crate) fn move_era_files(dir: &DataDir, old_files: &Path) -> Result<(), FilesError> {
+    OsFiles.create_dir(old_files)?;
+    for path in [dir.raft(), dir.segments(), dir.snapshots()] {
+        let moved = old_files.join(path.file_name().unwrap_or_default());
+        if path.exists() && !moved.exists() {
+            OsFiles.rename(&path, &moved)?;
+        }
+    }
+    OsFiles.sync_dir(old_files)
 }
 
 fn text(error: impl std::fmt::Display) -> String {

@@ -100,7 +100,7 @@ pub enum SnapshotStoreError {
         /// The error in the snapshot file's framing.
         error: FramingError,
     },
-    /// The state inside the file is corrupt.
+    /// The state inside the file is corrupt, or an earlier release's module has failed to load it.
     #[error("{}: {error}", path.display())]
     State {
         /// The path of the snapshot file.
@@ -116,6 +116,17 @@ pub enum SnapshotStoreError {
         /// A description of how the snapshot differs from what was expected.
         what: String,
     },
+}
+
+impl SnapshotStoreError {
+    /// Whether the file is corrupt. Otherwise it may be intact, and must be kept.
+    fn is_damage(&self) -> bool {
+        match self {
+            Self::Files(error) => error.is_damage(),
+            Self::State { error, .. } => error.is_damage(),
+            Self::File { .. } | Self::Foreign { .. } => true,
+        }
+    }
 }
 
 /// A snapshot that has been read and verified.
@@ -186,8 +197,8 @@ impl SnapshotStore {
     /// one is tried.
     ///
     /// # Errors
-    /// Returns a [`SnapshotStoreError`] if the disk fails or a snapshot belongs to another cluster.
-    /// Corruption is not an error here.
+    /// Returns a [`SnapshotStoreError`] if the disk fails, a snapshot belongs to another cluster, or
+    /// an earlier release's module runs out of memory. Corruption is not an error here.
     pub fn newest(&self, cluster_id: &Hash) -> Result<Option<LoadedSnapshot>, SnapshotStoreError> {
         for path in self.paths()?.into_iter().rev() {
             match load(&*self.files, &path) {
@@ -197,9 +208,7 @@ impl SnapshotStore {
                         "is a snapshot of another cluster than this data directory's".to_owned();
                     return Err(SnapshotStoreError::Foreign { path, what });
                 }
-                Err(SnapshotStoreError::Files(error)) if !error.is_damage() => {
-                    return Err(error.into());
-                }
+                Err(error) if !error.is_damage() => return Err(error),
                 Err(error) => {
                     tracing::error!(%error, "a snapshot is corrupt and has been quarantined");
                     let mut quarantined = path.clone().into_os_string();
@@ -312,6 +321,15 @@ impl SnapshotStore {
 /// # Errors
 /// Returns a [`SnapshotStoreError`] that describes the problem with the file.
 pub fn load(files: &dyn Files, path: &Path) -> Result<LoadedSnapshot, SnapshotStoreError> {
+    load_with(files, path, StateLoader::default())
+}
+
+/// Works like [`load`], with a particular loader for the state.
+pub(crate) fn load_with(
+    files: &dyn Files,
+    path: &Path,
+    mut loader: StateLoader,
+) -> Result<LoadedSnapshot, SnapshotStoreError> {
     let damaged = |error| match error {
         FramingError::Files(error) => SnapshotStoreError::Files(error),
         error => SnapshotStoreError::File { path: path.to_owned(), error },
@@ -325,7 +343,6 @@ pub fn load(files: &dyn Files, path: &Path) -> Result<LoadedSnapshot, SnapshotSt
         .filter(|header: &SnapshotHeader| header.format == FORMAT)
         .ok_or_else(|| foreign("has no header that this release can read"))?;
     let corrupt_state = |error| SnapshotStoreError::State { path: path.to_owned(), error };
-    let mut loader = StateLoader::default();
     while let Some(frame) = reader.frame().map_err(damaged)? {
         loader.push(&frame).map_err(corrupt_state)?;
     }

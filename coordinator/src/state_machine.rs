@@ -53,6 +53,19 @@ pub enum LoadError {
     /// An earlier release's state could not be loaded.
     #[error(transparent)]
     Former(#[from] ModuleError),
+    /// An offline conversion was given a snapshot of another release than the previous one.
+    #[error(
+        "only a snapshot of the previous release can be converted: upgrade an older cluster one \
+         coordinator at a time, and restore a current snapshot with `cluster snapshot restore`"
+    )]
+    NotPrevious,
+}
+
+impl LoadError {
+    /// Whether the data is at fault, and not the program that has tried to load it.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Snapshot(_) | Self::Former(ModuleError::DamagedSnapshot))
+    }
 }
 
 impl From<State> for StateMachine {
@@ -68,16 +81,28 @@ pub struct StateLoader {
     current: Loader,
     former: Option<RulesModule>,
     begun: bool,
+    is_converting: bool,
 }
 
 impl StateLoader {
+    /// Creates a loader that reads a snapshot of the previous release without its module, whose memory
+    /// is limited. The earlier rules end after the snapshot's last entry.
+    pub(crate) fn converting() -> Self {
+        Self { current: Loader::of_former(), is_converting: true, ..Self::default() }
+    }
+
     /// Loads the next chunk.
     ///
     /// # Errors
     /// Fails if the data so far is not the start of a valid snapshot.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), LoadError> {
         if !std::mem::replace(&mut self.begun, true) {
-            self.former = Release::of_snapshot(chunk).map(RulesModule::new).transpose()?;
+            let release = Release::of_snapshot(chunk);
+            if !self.is_converting {
+                self.former = release.map(RulesModule::new).transpose()?;
+            } else if !release.is_some_and(Release::is_previous) {
+                return Err(LoadError::NotPrevious);
+            }
         }
         match &mut self.former {
             // An empty chunk is skipped, because the module would take it as the end of the
@@ -93,6 +118,17 @@ impl StateLoader {
     /// # Errors
     /// Fails if chunks are missing or the state does not match its recorded root.
     pub fn finish(self) -> Result<StateMachine, LoadError> {
+        if self.is_converting {
+            let recorded_root = self.current.header().map(|header| header.root);
+            let mut state = self.current.finish()?;
+            // The loader leaves this check out, because it holds only while no stored row has changed
+            // its format since the previous release. The conversion's tests fail once one has.
+            if recorded_root != Some(state.root()) {
+                return Err(SnapshotError::Root.into());
+            }
+            state.begin_rules(state.index().saturating_add(1));
+            return Ok(state.into());
+        }
         let Some(mut module) = self.former else { return Ok(self.current.finish()?.into()) };
         module.load(&[])?;
         StateMachine::from_module(module)
@@ -200,6 +236,13 @@ impl StateMachine {
             self.state = convert(module)?;
         }
         Ok(self.state.landmark(&applied))
+    }
+
+    /// Returns the chunks of the snapshot that the earlier release would write.
+    #[cfg(test)]
+    pub(crate) fn former_chunks(&mut self) -> Vec<Vec<u8>> {
+        let module = self.former.as_mut().expect("earlier rules are in effect");
+        std::iter::from_fn(|| module.save().expect("the module saves its state")).collect()
     }
 
     /// Returns the state root under the rules in effect.

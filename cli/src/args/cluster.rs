@@ -143,6 +143,25 @@ pub(crate) enum SnapshotCommand {
         #[arg(long)]
         lose_later_entries: bool,
     },
+    /// Upgrade a stopped coordinator whose state is too large for a rolling upgrade.
+    ///
+    /// Disconnect all clients and workers, save a snapshot with the previous release, and stop all
+    /// coordinators. Then convert every member's data directory with that same file. Stored files,
+    /// account statements, certificates and ports are kept. The command refuses if the coordinator's
+    /// log has a command of a client or a worker after the snapshot.
+    Convert {
+        /// Snapshot file that the previous release has saved.
+        file: PathBuf,
+        /// Data directory of the stopped coordinator.
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+        /// Only check that the conversion is possible, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+        /// Convert even if commands after the snapshot are lost.
+        #[arg(long)]
+        lose_later_entries: bool,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -233,6 +233,8 @@ describe! {
             => OFFLINE,
         "cluster snapshot restore": S::Cluster(Cluster::Snapshot(Snapshot::Restore { .. }))
             => OFFLINE,
+        "cluster snapshot convert": S::Cluster(Cluster::Snapshot(Snapshot::Convert { .. }))
+            => OFFLINE,
         "cluster recover": S::Cluster(Cluster::Recover(_)) => OFFLINE,
         "cluster": S::Cluster(
             Cluster::Status | Cluster::Economy { .. } | Cluster::Snapshot(Snapshot::Save { .. })

@@ -1,9 +1,12 @@
-//! `cluster snapshot`: saves, inspects and restores snapshots of the state.
+//! `cluster snapshot`: saves, inspects, restores and converts snapshots of the state.
 
 use super::CliContext;
 use crate::{args::SnapshotCommand, keys, output};
 use matrixai_client::{Client, Error, Result, ask, format::count, money::wire_mai};
-use matrixai_coordinator::backup::{self, SnapshotSummary};
+use matrixai_coordinator::{
+    backup::{self, SnapshotSummary},
+    conversion::{Conversion, Converted},
+};
 use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_proto::{envelope, v1};
 use serde_json::json;
@@ -28,7 +31,39 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
             }
             restore(context, file, data, &node_key).await
         }
+        SnapshotCommand::Convert { file, data, dry_run, lose_later_entries } => {
+            let prepare = move || Conversion::prepare(&file, &data, lose_later_entries);
+            convert(context, conversion_step(prepare).await?, dry_run).await
+        }
     }
+}
+
+async fn convert(context: &CliContext, conversion: Conversion, dry_run: bool) -> Result<()> {
+    let index = conversion.index();
+    if dry_run {
+        output::show(context.format, &json!({ "index": index }), || {
+            format!("This coordinator can be converted at log entry {index}. Nothing was changed.")
+        });
+        return Ok(());
+    }
+    let Converted { era, old_files } = conversion_step(move || conversion.finish()).await?;
+    let era = hex::encode(era);
+    let value = json!({ "index": index, "era": era, "old_files": old_files });
+    output::show(context.format, &value, || {
+        format!(
+            "The cluster continues after log entry {index} in era {era}.\nCheck that the other \
+             members print the same era, and start the coordinator. Its old log is in {}.",
+            old_files.display()
+        )
+    });
+    Ok(())
+}
+
+async fn conversion_step<T: Send + 'static>(
+    step: impl FnOnce() -> std::result::Result<T, String> + Send + 'static,
+) -> Result<T> {
+    let result = spawn_blocking(step).await.map_err(|error| Error::local("convert", error))?;
+    result.map_err(|reason| Error::refused(reason).named("cannot_convert"))
 }
 
 /// Refuses a restore that the user has not confirmed.

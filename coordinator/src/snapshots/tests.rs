@@ -6,7 +6,10 @@ use super::{
     fetch::{CHUNK_BYTES, SnapshotChunk, SnapshotChunkError, SnapshotDownload},
     *,
 };
-use crate::files::OsFiles;
+use crate::{
+    files::OsFiles,
+    state_machine::{ModuleError, Release, RulesModule},
+};
 use matrixai_proto::v1;
 use prost::Message as _;
 
@@ -98,6 +101,17 @@ fn a_corrupt_snapshot_is_quarantined_and_the_previous_one_is_used() {
             );
         }
     }
+}
+
+#[test]
+fn a_module_without_memory_names_the_conversion_and_is_not_taken_for_damage() {
+    let of =
+        |error: ModuleError| SnapshotStoreError::State { path: "a".into(), error: error.into() };
+    let mut module = RulesModule::new(Release::of_rules(6).unwrap()).unwrap();
+    assert!(of(module.load(b"no snapshot").unwrap_err()).is_damage());
+    let error = of(module.exhaust_memory());
+    assert!(!error.is_damage());
+    assert!(error.to_string().contains("matrixai cluster snapshot convert"), "{error}");
 }
 
 #[test]

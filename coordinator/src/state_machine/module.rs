@@ -62,6 +62,11 @@ impl Release {
         RELEASED.iter().find(|release| rules <= release.last)
     }
 
+    /// Whether this is the last release before the current one.
+    pub(crate) fn is_previous(&self) -> bool {
+        Self::of_rules(self.last.saturating_add(1)).is_none()
+    }
+
     /// Returns the release that wrote the snapshot starting with `chunk`, or `None` if no earlier
     /// release did.
     pub(crate) fn of_snapshot(chunk: &[u8]) -> Option<&'static Self> {
@@ -69,14 +74,28 @@ impl Release {
     }
 }
 
-/// A failure of an earlier release's module, which indicates a build error or a lack of memory.
+/// A failure of an earlier release's module.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the module of the earlier rules failed: {0}")]
-pub struct ModuleError(String);
+pub enum ModuleError {
+    /// The module has found a snapshot invalid.
+    #[error("the snapshot is damaged")]
+    DamagedSnapshot,
+    /// A call has trapped. A module cannot report a failed allocation in any other way.
+    #[error(
+        "the module of the earlier rules has aborted ({0}), probably because the state does not \
+         fit into its 4 GiB of memory or into this machine's. Run the previous release again, and \
+         upgrade offline with `matrixai cluster snapshot convert` (see \"Special cases\" in the \
+         upgrade guide)"
+    )]
+    Trapped(String),
+    /// Any other failure, which indicates a build error or a lack of memory.
+    #[error("the module of the earlier rules failed: {0}")]
+    Failed(String),
+}
 
 impl ModuleError {
     fn of<E: fmt::Display>(what: &str) -> impl Fn(E) -> Self + '_ {
-        move |error| Self(format!("{what}: {error}"))
+        move |error| Self::Failed(format!("{what}: {error}"))
     }
 }
 
@@ -117,7 +136,7 @@ impl RulesModule {
     pub(crate) fn new(release: &'static Release) -> Result<Self, ModuleError> {
         let mut bytes = Vec::new();
         let unpacked = GzDecoder::new(release.file).read_to_end(&mut bytes);
-        unpacked.map_err(|error| ModuleError(format!("decompress the module: {error}")))?;
+        unpacked.map_err(|error| ModuleError::Failed(format!("decompress the module: {error}")))?;
         let engine = Engine::new(&Config::default());
         let module = Module::new(&engine, &bytes).map_err(ModuleError::of("parse the module"))?;
         let mut store = Store::new(&engine, ());
@@ -129,7 +148,7 @@ impl RulesModule {
         let instance = instance.map_err(ModuleError::of("instantiate the module"))?;
         let memory = instance.get_memory(&store, "memory");
         let memory =
-            memory.ok_or_else(|| ModuleError("the module exports no memory".to_owned()))?;
+            memory.ok_or_else(|| ModuleError::Failed("the module exports no memory".to_owned()))?;
         Ok(Self {
             release,
             instance,
@@ -161,7 +180,7 @@ impl RulesModule {
         if module.run(module.genesis, ())? == 0 {
             Ok(module)
         } else {
-            Err(ModuleError("the module rejected the genesis".to_owned()))
+            Err(ModuleError::Failed("the module rejected the genesis".to_owned()))
         }
     }
 
@@ -197,11 +216,7 @@ impl RulesModule {
     /// verifies its state root.
     pub(crate) fn load(&mut self, chunk: &[u8]) -> Result<(), ModuleError> {
         self.write_input(chunk)?;
-        if self.run(self.load, ())? == 0 {
-            Ok(())
-        } else {
-            Err(ModuleError("the snapshot is damaged".to_owned()))
-        }
+        if self.run(self.load, ())? == 0 { Ok(()) } else { Err(ModuleError::DamagedSnapshot) }
     }
 
     /// Returns the next chunk of a snapshot of the state, or `None` after the last.
@@ -218,8 +233,9 @@ impl RulesModule {
     /// Returns the state root.
     pub(crate) fn root(&mut self) -> Result<Hash, ModuleError> {
         let root = self.call_for_bytes(self.root, ())?;
-        root.try_into()
-            .map_err(|_| ModuleError("the module returned an invalid state root".to_owned()))
+        root.try_into().map_err(|_| {
+            ModuleError::Failed("the module returned an invalid state root".to_owned())
+        })
     }
 
     /// Returns the node ids of the voting coordinators.
@@ -253,21 +269,28 @@ impl RulesModule {
         Ok(Some(fault).filter(|fault| !fault.is_empty()))
     }
 
+    /// Returns the error of an allocation that exceeds the module's memory.
+    #[cfg(test)]
+    pub(crate) fn exhaust_memory(&mut self) -> ModuleError {
+        self.run(self.allocate, u32::MAX).expect_err("the module cannot allocate 4 GiB")
+    }
+
     fn run<P: WasmParams, R: WasmResults>(
         &mut self,
         call: TypedFunc<P, R>,
         params: P,
     ) -> Result<R, ModuleError> {
-        call.call(&mut self.store, params).map_err(ModuleError::of("call the module"))
+        call.call(&mut self.store, params).map_err(|error| ModuleError::Trapped(error.to_string()))
     }
 
     /// Copies a call's input into the module's memory.
     fn write_input(&mut self, bytes: &[u8]) -> Result<(), ModuleError> {
         let length = u32::try_from(bytes.len())
-            .map_err(|_| ModuleError("the input exceeds 4 GiB".to_owned()))?;
+            .map_err(|_| ModuleError::Failed("the input exceeds 4 GiB".to_owned()))?;
         let at = self.run(self.allocate, length)?;
         let written = self.memory.write(&mut self.store, at as usize, bytes);
-        written.map_err(|error| ModuleError(format!("write to the module's memory: {error}")))
+        written
+            .map_err(|error| ModuleError::Failed(format!("write to the module's memory: {error}")))
     }
 
     fn call_for_bytes<P: WasmParams>(
@@ -279,7 +302,7 @@ impl RulesModule {
         let length = self.run(self.len, ())? as usize;
         let mut bytes = vec![0; length];
         let read = self.memory.read(&self.store, at, &mut bytes);
-        read.map_err(|error| ModuleError(format!("read the module's memory: {error}")))?;
+        read.map_err(|error| ModuleError::Failed(format!("read the module's memory: {error}")))?;
         Ok(bytes)
     }
 
@@ -290,7 +313,7 @@ impl RulesModule {
     ) -> Result<T, ModuleError> {
         let bytes = self.call_for_bytes(call, params)?;
         postcard::from_bytes(&bytes)
-            .map_err(|error| ModuleError(format!("decode the module's result: {error}")))
+            .map_err(|error| ModuleError::Failed(format!("decode the module's result: {error}")))
     }
 }
 
@@ -324,5 +347,5 @@ fn call<P: WasmParams, R: WasmResults>(
 ) -> Result<TypedFunc<P, R>, ModuleError> {
     instance
         .get_typed_func(store, name)
-        .map_err(|error| ModuleError(format!("find the module's export `{name}`: {error}")))
+        .map_err(|error| ModuleError::Failed(format!("find the module's export `{name}`: {error}")))
 }
