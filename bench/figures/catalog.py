@@ -120,8 +120,9 @@ BENCHMARKS = [
         Figure("slowest", "Slowest log entry during a snapshot", lambda o: o["cpu_ms_max_with_snapshot"], "ms", 1, at_most=10),
         Figure("job", "Memory for each job", lambda o: o["bytes_per_job"], "bytes"),
     ]),
-    Benchmark("swarm", "state-machine-and-storage", "swarm --workers 100000 --binary $MATRIXAI", LEDGER, [
-        Figure("cpu", "Cores that the coordinators need for 100,000 machines", lambda o: o["cpu_cores"], digits=2, at_most=1),
+    Benchmark("swarm", "state-machine-and-storage", "swarm --workers 100000 --tolerate 1 --seconds 600 --binary $MATRIXAI", (*LEDGER, "proto/src/heartbeat"), [
+        Figure("cpu", "Cores that the coordinators need for 100,000 idle machines with `--tolerate 1`", lambda o: o["cpu_cores"], digits=2, at_most=1),
+        Figure("leader", "Changes of leader in ten minutes with those machines", lambda o: o["leader_changes"], at_most=0),
     ], reports_misses=True),
     Benchmark("idle", "state-machine-and-storage", "python3 bench/idle.py $MATRIXAI", LEDGER, [
         Figure("growth", "Daily growth of an idle coordinator's data", lambda o: o["bytes_per_day"] / 1e6, "MB", 1, at_most=10),
@@ -136,6 +137,15 @@ BENCHMARKS = [
                lambda o: span(relative_to_short_history(o, f"{name}_ms") for name in ("ps", "prefix", "name", "filtered")), digits=1, at_most=2),
         Figure("disk", "Disk for an empty job's record and its index entries", lambda o: o["totals"][-1]["record_bytes_per_job"], "bytes"),
     ], reports_misses=True),
+    Benchmark("artifact-catalog", "long-histories", "python3 bench/artifacts.py $MATRIXAI", CLUSTER, [
+        Figure("start", "Start-up with a million artifacts", lambda o: o["start_s"], "s", 2, at_most=5),
+        Figure("memory", "Peak memory meanwhile", lambda o: o["memory_mib"], "MiB", at_most=300),
+        Figure("disk", "Disk for a small private artifact, beyond its size", lambda o: o["overhead_bytes"], "bytes"),
+    ]),
+    Benchmark("archive-epochs", "long-histories", "archive --epochs 1000000", CLUSTER, [
+        Figure("open", "Opening an archive of a million epochs", lambda o: o["open_s"], "s", 2),
+        Figure("memory", "Memory of the process that has written and opened it", lambda o: o["memory_mib"], "MiB"),
+    ]),
     Benchmark("flood", "long-histories", "flood --binary $MATRIXAI", CLUSTER, [
         Figure("state", "Growth of the state in ten minutes of flooding by unfunded accounts", lambda o: o["state_growth_mib"], "MiB", 1, at_most=16),
         Figure("disk", "Growth of the disk meanwhile", lambda o: o["disk_growth_mib"], "MiB", 1, at_most=16),

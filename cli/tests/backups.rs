@@ -36,6 +36,9 @@ fn a_restored_cluster_has_its_statements_files_certificates_and_archive() {
     me.stdout_of("faucet 5", "");
     me.write("notes.txt", "a month of work");
     me.stdout_of("volume create home", "");
+    // Only an artifact above 16 KiB has a file of its own.
+    fs::write(me.directory.join("large"), crate::storage::noise(1, 100_000)).unwrap();
+    me.stdout_of("volume put home large", "");
     me.stdout_of("volume put home notes.txt", "");
     let recovery = me.json("account key --key recovery.key", "");
     let recovery = recovery["key"].as_str().unwrap();
@@ -98,8 +101,11 @@ fn a_restored_cluster_has_its_statements_files_certificates_and_archive() {
     assert_eq!(statement(&me), ["5", "7", "13"]);
     me.stdout_of("volume get home -o restored", "");
     assert_eq!(fs::read(me.directory.join("restored/notes.txt")).unwrap(), b"a month of work");
-    let private = fs::read_to_string(home.join("coordinator-1/data/artifacts/audiences")).unwrap();
-    assert!(private.contains(account.as_str().unwrap()), "{private}");
+    let directories = fs::read_dir(home.join("tuesday/artifacts")).unwrap().flatten();
+    let mut files = directories.filter_map(|dir| fs::read_dir(dir.path()).ok()).flatten().flatten();
+    let stolen =
+        cluster.operator.run("artifact get", files.next().unwrap().file_name().to_str().unwrap());
+    assert!(stolen.stderr.contains("private"), "{stolen:?}");
     let recover = format!("account recover {} new.key --yes --key", account.as_str().unwrap());
     me.stdout_of(&recover, "recovery.key");
     let audit = "audit --from genesis --segments ../tuesday/segments --genesis ../tuesday/genesis";

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::{fs, path::Path};
 use tokio::runtime::Runtime;
 
-fn metric(cluster: &Cluster, coordinator: usize, series: &str) -> f64 {
+pub(crate) fn metric(cluster: &Cluster, coordinator: usize, series: &str) -> f64 {
     monitoring::metric(&cluster.coordinators[coordinator].text("web"), series)
 }
 
@@ -48,7 +48,7 @@ fn fill_tiles(cluster: &Cluster) {
 }
 
 /// Runs a job that keeps a file, and retires it into a sealed tile.
-fn retired_job(cluster: &mut Cluster, me: &Person) -> String {
+pub(crate) fn retired_job(cluster: &mut Cluster, me: &Person) -> String {
     me.add_worker(cluster, "programs = 'owner'\n");
     let job = me.stdout_of(
         "run --no-folder --detach --name first --keep out -- sh -c",

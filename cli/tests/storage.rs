@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod buckets;
+mod operator_bucket;
 mod peers;
 mod volumes;
 
@@ -13,7 +14,7 @@ use crate::harness::{
 const OWN: &str = "programs = 'owner'\ncores = 1\n";
 
 /// Returns bytes that cannot be compressed and have no repeated chunks.
-fn noise(seed: u8, bytes: usize) -> Vec<u8> {
+pub(crate) fn noise(seed: u8, bytes: usize) -> Vec<u8> {
     let (mut all, mut state) = (Vec::with_capacity(bytes + 8), u64::from(seed) + 1);
     while all.len() < bytes {
         state ^= state << 13;

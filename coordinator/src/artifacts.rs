@@ -2,12 +2,14 @@
 //! stored once a quorum of coordinators has it on disk, so it is as durable as the log that
 //! references it.
 //!
-//! [`disk`] manages this coordinator's directory, and [`peers`] copies artifacts between
+//! [`disk`] manages this coordinator's directory, [`catalog`] lists its contents, and [`peers`] copies artifacts between
 //! coordinators. File I/O runs on the runtime's blocking threads, never on the threads that serve
 //! connections.
 
 pub(crate) mod audiences;
 mod billing;
+mod catalog;
+mod catalog_copy;
 mod checkpoints;
 mod chunks;
 mod deletion;
@@ -16,26 +18,35 @@ mod error;
 pub(crate) mod evidence;
 mod evidence_report;
 pub(crate) mod inventory;
+mod layout;
 mod local;
+mod migration;
+mod objects;
+mod offloading;
 pub(crate) mod peers;
 pub(crate) mod quota;
 mod reader;
 pub(crate) mod retention;
 mod retired_checkpoints;
+#[cfg(test)]
+mod tests;
 mod transient;
 mod upload;
 
+pub(crate) use catalog_copy::{copy_catalog, update_catalog_copy};
 use chunks::{IDLE_TIMEOUT, drain, next, verify_possession};
 pub(crate) use error::ArtifactError;
+pub(crate) use migration::{AUDIENCES_FILE, USAGE_FILE};
 
-use crate::telemetry::Metrics;
-use audiences::{Audience, Audiences};
+use crate::{bucket::OperatorBucket, telemetry::Metrics};
+use audiences::Audience;
 use disk::{DiskError, DiskStore, Presence};
 use evidence::{EvidenceReserve, Space};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::artifacts::ArtifactVerifier;
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
+use objects::{Claims, Objects};
 use peers::{PeerError, Peers};
 use quota::{Holder, Quota};
 use reader::ArtifactReader;
@@ -67,13 +78,6 @@ const DOWNLOADS_MAX: usize = 512;
 /// reached.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The name of the file in the store's directory that records each account's usage.
-pub(crate) const USAGE_FILE: &str = "taken";
-/// The name of the file in the store's directory that records who may read each artifact.
-pub(crate) const AUDIENCES_FILE: &str = "audiences";
-/// The name of the subdirectory for transient artifacts, which are only in transit between
-/// machines. It may use half of the store's limit in addition.
-const TRANSIENT_DIR: &str = "passing";
 /// The maximum number of artifacts that are fetched from other coordinators at the same time.
 const FETCHES_MAX: usize = 32;
 
@@ -105,7 +109,6 @@ pub(crate) struct ArtifactStore {
     transient: Arc<DiskStore>,
     quota: Arc<Quota>,
     evidence: Arc<EvidenceReserve>,
-    audiences: Arc<Audiences>,
     peers: Arc<dyn Peers>,
     metrics: Arc<Metrics>,
     uploads: Arc<Semaphore>,
@@ -117,33 +120,22 @@ pub(crate) struct ArtifactStore {
 }
 
 impl ArtifactStore {
-    /// Opens the store's directory with a size limit of `bytes_max`. Blocks while cleaning up
+    /// Opens the store's directory with a size limit of `bytes_max`, and an optional bucket. Blocks while cleaning up
     /// interrupted uploads.
     ///
     /// # Errors
     /// Returns [`DiskError::Io`] with the path that could not be read or created.
     pub(crate) fn open(
         root: &Path,
-        bytes_max: u64,
+        (bytes_max, bucket): (u64, Option<Arc<OperatorBucket>>),
         peers: Arc<dyn Peers>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, DiskError> {
-        let disk = DiskStore::open(root, bytes_max)?;
-        let transient = DiskStore::open(&root.join(TRANSIENT_DIR), bytes_max / 2)?;
-        let audiences = Audiences::open(&root.join(AUDIENCES_FILE), |hash| {
-            is_stored(&[&disk, &transient], hash).unwrap_or(true)
-        });
-        let audiences = audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?;
-        let size_of = |hash: &Hash| match disk.presence(hash) {
-            Ok(Presence::Complete(size)) => Some(size),
-            Ok(Presence::Partial(_)) | Err(_) => None,
-        };
-        let quota = Quota::open(&root.join(USAGE_FILE), size_of, audiences.holders());
+        let objects = Objects::open(root)?;
         let artifacts = Self {
-            disk,
-            transient,
-            audiences: Arc::new(audiences),
-            quota: quota.map_err(DiskError::io("read", &root.join(USAGE_FILE)))?,
+            transient: DiskStore::open(objects.transient(), bytes_max / 2, None)?,
+            quota: Quota::new(Arc::clone(&objects.catalog)),
+            disk: DiskStore::open(objects, bytes_max, bucket)?,
             evidence: Arc::default(),
             peers,
             metrics,
@@ -164,16 +156,6 @@ impl ArtifactStore {
     pub(crate) async fn stat(&self, hash: Hash) -> Result<Presence, ArtifactError> {
         let disk = Arc::clone(&self.disk);
         blocking(move || disk.presence(&hash)).await
-    }
-
-    /// Returns the per-account storage usage.
-    pub(crate) fn quota(&self) -> &Arc<Quota> {
-        &self.quota
-    }
-
-    /// Returns the access control lists of the artifacts.
-    pub(crate) fn audiences(&self) -> &Audiences {
-        &self.audiences
     }
 
     /// Receives an upload starting at `offset`, waits until a quorum has it on disk, and returns
@@ -197,15 +179,16 @@ impl ArtifactStore {
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let permit = try_acquire(&self.uploads, "uploads")?;
-        let (audiences, holders) = ([from.audience], from.holder.as_slice());
+        let claims =
+            Claims { audiences: vec![from.audience], holders: Vec::from_iter(from.holder) };
         match self.stat(hash).await? {
             Presence::Complete(_) if !from.can_read => {
                 verify_possession(chunks, hash, size).await?;
-                self.renew((hash, size), &audiences, holders).await?;
+                self.renew(hash, claims).await?;
             }
             Presence::Complete(held) if held == size => {
                 drain(chunks, size, |_| ()).await?;
-                self.renew((hash, size), &audiences, holders).await?;
+                self.renew(hash, claims).await?;
             }
             Presence::Complete(_) => {
                 return Err(ArtifactError::Protocol(
@@ -214,8 +197,7 @@ impl ArtifactStore {
             }
             // Evidence is not resumed, because an idle partial upload must not occupy the reserve.
             Presence::Partial(_) if from.space == Space::Evidence && offset == 0 => {
-                self.write_whole((hash, size), from.space, chunks, &audiences).await?;
-                self.hold((hash, size), holders, false).await?;
+                self.write_whole((hash, size), from.space, chunks, claims).await?;
             }
             Presence::Partial(_) => {
                 let disk = Arc::clone(&self.disk);
@@ -223,8 +205,7 @@ impl ArtifactStore {
                 let names =
                     if public { [hash, from.partial_name] } else { [from.partial_name, hash] };
                 let upload = blocking(move || disk.upload_as(names, hash, size, offset)).await?;
-                self.write_upload(upload, chunks, &audiences).await?;
-                self.hold((hash, size), holders, false).await?;
+                self.write_upload(upload, chunks, claims).await?;
             }
         }
         // The local write is finished, so waiting for peers does not need an upload slot.
@@ -248,6 +229,7 @@ impl ArtifactStore {
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let _permit = try_acquire(&self.copies, "copies from peers")?;
+        let claims = Claims { audiences: vec![audience], holders: Vec::from_iter(holder) };
         if let Presence::Complete(held) = self.stat(hash).await? {
             if held != size {
                 return Err(ArtifactError::Protocol(
@@ -255,10 +237,9 @@ impl ArtifactStore {
                 ));
             }
             drain(chunks, size, |_| ()).await?;
-            return self.renew((hash, size), &[audience], holder.as_slice()).await;
+            return self.renew(hash, claims).await;
         }
-        self.write_whole((hash, size), space, chunks, &[audience]).await?;
-        self.hold((hash, size), holder.as_slice(), false).await
+        self.write_whole((hash, size), space, chunks, claims).await
     }
 
     /// Returns the artifact's total size and a stream of its chunks from `offset`. If `fetch` is
@@ -280,10 +261,9 @@ impl ArtifactStore {
     ) -> Result<(u64, mpsc::Receiver<Result<Vec<u8>, DiskError>>), ArtifactError> {
         let permit = timeout(PERMIT_TIMEOUT, Arc::clone(&self.downloads).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(ArtifactError::Busy("downloads")) };
-        if matches!(self.stat(hash).await?, Presence::Partial(_)) {
-            if !fetch {
-                return Err(ArtifactError::Unknown(hex::encode(hash)));
-            }
+        let disk = Arc::clone(&self.disk);
+        let location = blocking(move || disk.objects.locate(&hash)).await?;
+        if fetch && !location.is_some_and(|location| location.is_local()) {
             if self.is_transient(hash).await? {
                 return Self::chunks(&self.transient, hash, offset, Some(permit)).await;
             }
@@ -311,51 +291,26 @@ impl ArtifactStore {
         let answers = asked.filter_map(|answer| std::future::ready(answer.ok()));
         let learnt: Vec<Audience> =
             answers.take(self.peers.quorum().saturating_sub(1) as usize).concat().await;
-        let this = self.clone();
-        blocking(move || this.audiences.add(&hash, &learnt, || Ok(true), || Ok(()))).await
+        let disk = Arc::clone(&self.disk);
+        blocking(move || disk.objects.add_readers(&hash, &learnt)).await
     }
 
     /// Refreshes the storage time of a local artifact, and adds the given readers and holders.
-    async fn renew(
-        &self,
-        (hash, size): (Hash, u64),
-        audiences: &[Audience],
-        holders: &[Holder],
-    ) -> Result<(), ArtifactError> {
-        let (this, audiences) = (self.clone(), audiences.to_vec());
-        blocking(move || {
-            this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.touch(&hash))
-        })
-        .await?;
-        // A deletion spares a file that has just been touched, but may have come before the touch.
-        if let Presence::Partial(_) = self.stat(hash).await? {
-            return Err(ArtifactError::Interrupted(
-                "the artifact was deleted meanwhile".to_owned(),
-            ));
+    async fn renew(&self, hash: Hash, claims: Claims) -> Result<(), ArtifactError> {
+        let disk = Arc::clone(&self.disk);
+        match blocking(move || disk.objects.renew(&hash, &claims)).await? {
+            true => Ok(()),
+            false => {
+                Err(ArtifactError::Interrupted("the artifact was deleted meanwhile".to_owned()))
+            }
         }
-        self.hold((hash, size), holders, true).await
-    }
-
-    async fn hold(
-        &self,
-        (hash, size): (Hash, u64),
-        holders: &[Holder],
-        was_stored: bool,
-    ) -> Result<(), ArtifactError> {
-        let (this, holders) = (self.clone(), holders.to_vec());
-        blocking(move || {
-            this.quota
-                .hold(hash, size, &holders, was_stored)
-                .map_err(DiskError::io("write", &this.disk.root().join(USAGE_FILE)))
-        })
-        .await
     }
 
     async fn write_upload<S>(
         &self,
         upload: Upload,
         chunks: S,
-        audiences: &[Audience],
+        claims: Claims,
     ) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
@@ -365,18 +320,7 @@ impl ArtifactStore {
         while let Some(chunk) = next(&mut chunks).await? {
             upload = blocking(move || upload.write(&chunk).map(|()| upload)).await?;
         }
-        let (this, audiences) = (self.clone(), audiences.to_vec());
-        blocking(move || {
-            upload.commit_within(|hash, place| {
-                this.audiences.add(
-                    hash,
-                    &audiences,
-                    || is_stored(&[&this.disk, &this.transient], hash),
-                    place,
-                )
-            })
-        })
-        .await?;
+        blocking(move || upload.commit_for(Some(&claims))).await?;
         self.update_gauges();
         Ok(())
     }
@@ -430,9 +374,13 @@ impl ArtifactStore {
         let _permit = try_acquire(&self.fetches, "fetches from peers")?;
         let lock = self.fetch_lock(hash);
         let _guard = lock.lock().await;
-        if matches!(self.stat(hash).await?, Presence::Complete(_)) {
-            return Ok(());
-        }
+        let (disk, reserve) = (Arc::clone(&self.disk), self.evidence.bytes_for(space));
+        let outage = match blocking(move || disk.restore(&hash, reserve)).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => None,
+            Err(error @ ArtifactError::Disk(DiskError::Bucket(_))) => Some(error),
+            Err(error) => return Err(error),
+        };
         // The count of coordinators that lack the artifact starts with this one.
         let mut absent_count = 1u32;
         for peer in self.peers.others() {
@@ -448,6 +396,7 @@ impl ArtifactStore {
                 }
             }
         }
+        outage.map_or(Ok(()), Err)?;
         // A stored artifact is on a majority, so it does not exist if a majority lacks it.
         let nobody = absent_count >= self.peers.quorum();
         Err(if nobody { ArtifactError::Unknown } else { ArtifactError::Unanswered }(hex::encode(
@@ -479,7 +428,7 @@ impl ArtifactStore {
             let Some((mut file, size)) = disk.read(&hash)? else { return Ok(None) };
             if offset <= size {
                 file.seek(SeekFrom::Start(offset))
-                    .map_err(DiskError::io("seek in", &disk.path(&hash)))?;
+                    .map_err(DiskError::io("seek in", &disk.objects.path(&hash)))?;
             }
             Ok(Some((file, size)))
         });
@@ -515,6 +464,7 @@ impl ArtifactStore {
     fn update_gauges(&self) {
         let (bytes, max) = self.usage();
         self.metrics.artifacts_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        self.metrics.bucket_bytes.set(catalog::signed(self.disk.objects.catalog.bucket_bytes()));
         self.metrics.artifacts_bytes_max.set(i64::try_from(max).unwrap_or(i64::MAX));
     }
 
@@ -533,14 +483,14 @@ impl ArtifactStore {
         (hash, size): (Hash, u64),
         space: Space,
         chunks: S,
-        audiences: &[Audience],
+        claims: Claims,
     ) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let (disk, reserve) = (Arc::clone(&self.disk), self.evidence.bytes_for(space));
         let written = match blocking(move || disk.upload_beyond_limit(hash, size, reserve)).await {
-            Ok(upload) => self.write_upload(upload, chunks, audiences).await,
+            Ok(upload) => self.write_upload(upload, chunks, claims).await,
             Err(error) => Err(error),
         };
         let is_full = matches!(written, Err(ArtifactError::Disk(DiskError::Full { .. })));
@@ -572,13 +522,6 @@ where
         Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
     });
     futures::stream::iter((!first.is_empty()).then_some(Ok(first))).chain(rest)
-}
-
-/// Whether any of these stores holds the complete artifact.
-fn is_stored(disks: &[&DiskStore], hash: &Hash) -> Result<bool, DiskError> {
-    disks.iter().try_fold(false, |found, disk| {
-        Ok(found || matches!(disk.presence(hash)?, Presence::Complete(_)))
-    })
 }
 
 fn try_acquire(

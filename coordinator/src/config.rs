@@ -10,6 +10,7 @@ use crate::tokens::{
     files::ManagedFiles,
     token::{JoinToken, TokenText},
 };
+use matrixai_buckets::S3Location;
 use matrixai_state::{genesis::NODES_MAX, rules};
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
@@ -69,6 +70,8 @@ pub struct Config {
     pub telemetry: TelemetryConfig,
     /// The artifact store's limits.
     pub artifacts: ArtifactsConfig,
+    /// The S3 bucket for artifacts and sealed history.
+    pub bucket: BucketConfig,
     /// The snapshot schedule and the length of the retained log.
     pub snapshots: SnapshotsConfig,
     /// The retention of the log archive.
@@ -145,6 +148,22 @@ pub struct ArtifactsConfig {
     pub evidence_bytes: u64,
     /// The number of days after which an unreferenced artifact is deleted; 0 keeps everything.
     pub keep_days: u32,
+}
+
+/// The S3 bucket for artifacts and sealed history.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BucketConfig {
+    /// The bucket and a prefix in it. Without one, everything stays on the local disk.
+    #[serde(deserialize_with = "bucket_url")]
+    pub url: Option<S3Location>,
+    /// The time in seconds after which an unchanged file of records or of the archive leaves the disk.
+    pub history_after_s: u64,
+}
+
+fn bucket_url<'de, D: Deserializer<'de>>(from: D) -> Result<Option<S3Location>, D::Error> {
+    let url = String::deserialize(from)?;
+    (!url.is_empty()).then(|| url.parse()).transpose().map_err(serde::de::Error::custom)
 }
 
 /// The snapshot schedule and the length of the log retained before the newest snapshot.

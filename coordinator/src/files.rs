@@ -21,6 +21,16 @@ use std::{
 /// The suffix of files that are still being written.
 pub const UNFINISHED: &str = ".new";
 
+/// The suffix of the small file that stands for one that has moved to the operator's bucket.
+pub(crate) const STUB: &str = ".remote";
+
+/// Returns the path of a file's stub.
+pub(crate) fn stub_of(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(STUB);
+    name.into()
+}
+
 /// The reason that a file operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
@@ -153,6 +163,11 @@ pub trait Files: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// Fails if the file system cannot be queried.
     fn free(&self, dir: &Path) -> Result<u64, FilesError>;
+
+    /// Whether a bucket holds the file, so that a routine check should not download it.
+    fn is_remote(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// Renames a finished, synced file to its final name and syncs the directory.

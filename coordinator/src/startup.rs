@@ -3,11 +3,13 @@
 
 mod member;
 mod membership;
+mod offloading;
 mod provisioning;
 
 use crate::{
     artifacts::ArtifactStore,
     bootstrap::BootstrapKey,
+    bucket::OperatorBucket,
     config::{self, Config, ConfigError},
     data_dir::{DataDir, DataDirError, Ports},
     grpc,
@@ -332,9 +334,11 @@ async fn serve(
     };
     let join_tokens = provisioning::start_issuer(&config, node.clone(), certificates.as_deref())?;
     let links = Links::new(dir.signer(), Dialer::new(certificates.clone()));
+    let bucket = (config.bucket.url.as_ref())
+        .map(|url| Arc::new(OperatorBucket::new(url, &dir.signer().public_key(), &config.data)));
     let artifacts = ArtifactStore::open(
         &dir.artifacts(),
-        config.artifacts.bytes_max,
+        (config.artifacts.bytes_max, bucket),
         links.clone(),
         metrics.clone(),
     )

@@ -171,6 +171,16 @@ tests:
             exp_annotations: {summary: "a lacks records of old jobs, and is not getting them.", runbook: "docs/operate/runbook.md#records-are-missing"}
   - interval: 1m
     input_series:
+      - {series: 'matrixai_bucket_failing{job="matrixai-coordinator",instance="a",work="history"}', values: 0x10 1x5 0x5 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIBucketFailing, eval_time: 25m}
+      - alertname: MatrixAIBucketFailing
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
+            exp_annotations: {summary: "a cannot use its bucket.", runbook: "docs/operate/runbook.md#the-bucket-is-failing"}
+  - interval: 1m
+    input_series:
       - {series: 'matrixai_ledger_time_seconds{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1230+30x60}
     alert_rule_test:
       - {alertname: MatrixAILedgerTimeOff, eval_time: 19m}

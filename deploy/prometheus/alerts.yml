@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks records of old jobs, and is not getting them."
           runbook: docs/operate/runbook.md#records-are-missing
+      - alert: MatrixAIBucketFailing
+        expr: max without (work) (matrixai_bucket_failing) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its bucket."
+          runbook: docs/operate/runbook.md#the-bucket-is-failing
       - alert: MatrixAILedgerTimeOff
         expr: abs(max(matrixai_ledger_time_seconds) - time()) > 180
         for: 10m

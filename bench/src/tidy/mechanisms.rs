@@ -5,7 +5,7 @@ use super::{circles::paths_by_file, members, metadata, root};
 use std::{collections::BTreeSet, fs};
 
 /// The files that may call `fs::rename`, grouped by their reason.
-const RENAMING: [&str; 28] = [
+const RENAMING: [&str; 29] = [
     // This file implements atomic replacement for all others.
     "proto/files/src/lib.rs",
     // The simulator substitutes its own disk for this file's trait.
@@ -14,6 +14,7 @@ const RENAMING: [&str; 28] = [
     "cli/client/src/transfer/named.rs",
     "cli/client/src/transfer/saving.rs",
     "coordinator/src/artifacts/disk.rs",
+    "coordinator/src/artifacts/objects.rs",
     "worker/hub/src/download.rs",
     "worker/src/artifacts/cache.rs",
     "worker/src/run/models/files.rs",

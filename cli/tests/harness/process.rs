@@ -155,8 +155,13 @@ impl Process {
 
     /// Stops the process, and starts it again with an environment variable set to a path.
     pub fn restart_with(&mut self, name: &str, path: &Path) {
+        self.restart_with_variables(vec![format!("{name}={}", path.display())]);
+    }
+
+    /// Stops the process, and starts it again with environment variables of the form `NAME=VALUE`.
+    pub fn restart_with_variables(&mut self, mut prefix: Vec<String>) {
         self.terminate();
-        let prefix = [format!("{name}={}", path.display()), self.program.display().to_string()];
+        prefix.push(self.program.display().to_string());
         self.args.splice(..0, prefix);
         self.program = "env".into();
         self.restart();

@@ -14,13 +14,13 @@ use std::{
 };
 
 /// The server, which stops when its standard input closes.
-struct Server {
+pub(super) struct Server {
     process: Child,
     variables: Value,
 }
 
 impl Server {
-    fn start(directory: &Path) -> Self {
+    pub(super) fn start(directory: &Path) -> Self {
         let mut command = Command::new("python3");
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/bucket.py")).arg(directory);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -28,12 +28,12 @@ impl Server {
         Self { process, variables: serde_json::from_str(&line).unwrap() }
     }
 
-    fn variable(&self, name: &str) -> String {
+    pub(super) fn variable(&self, name: &str) -> String {
         self.variables[name].as_str().unwrap().to_owned()
     }
 
     /// Runs `curl` on the object with this percent-encoded key.
-    fn curl(&self, key: &str, options: &[&str]) -> Vec<u8> {
+    pub(super) fn curl(&self, key: &str, options: &[&str]) -> Vec<u8> {
         let url = format!("{}/{key}", self.variable("BUCKET_FILES"));
         let output = Command::new("curl")
             .args(["--fail", "--silent", "--show-error", "--noproxy", "*", &url])
@@ -44,7 +44,7 @@ impl Server {
         output.stdout
     }
 
-    fn put(&self, key: &str, bytes: impl AsRef<[u8]>) {
+    pub(super) fn put(&self, key: &str, bytes: impl AsRef<[u8]>) {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
         self.curl(key, &["--upload-file", file.path().to_str().unwrap()]);

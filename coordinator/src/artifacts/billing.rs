@@ -1,9 +1,13 @@
 //! Reports to the ledger how much this coordinator stores for each account, while storage has a price.
 
+use super::blocking;
 use crate::{findings, shared::Shared};
 use matrixai_proto::v1::{ReportStorage, StorageReading, command::Kind};
 use matrixai_state::{State, ids::NodeId};
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The maximum number of measurements in one report. The next report has the rest.
 const READINGS_MAX: usize = 512;
@@ -14,13 +18,16 @@ pub(super) async fn report(shared: &Shared, state: &State) {
     if !shared.has_caught_up() || state.voters().all(|voter| voter.id != node) {
         return;
     }
-    let (quota, is_priced) = (shared.artifacts().quota(), !state.storage_price().is_zero());
-    let mut accounts: BTreeSet<_> = state.billed_accounts().collect();
-    if is_priced {
-        accounts.extend(quota.accounts());
-    }
+    let (quota, is_priced) =
+        (Arc::clone(&shared.artifacts().quota), !state.storage_price().is_zero());
+    let usages = blocking(move || if is_priced { quota.usages() } else { Ok(BTreeMap::new()) });
+    let usages = match usages.await {
+        Ok(usages) => usages,
+        Err(error) => return tracing::warn!(%error, "could not read the accounts' use of storage"),
+    };
+    let accounts: BTreeSet<_> = state.billed_accounts().chain(usages.keys().copied()).collect();
     let readings: Vec<_> = (accounts.into_iter())
-        .map(|account| (account, if is_priced { quota.usage(account) >> 20 } else { 0 }))
+        .map(|account| (account, usages.get(&account).map_or(0, |bytes| bytes >> 20)))
         .filter(|(account, mib)| state.needs_reading(node, *account, *mib))
         .map(|(account, mib)| StorageReading { account: account.0.into(), mib })
         .take(READINGS_MAX)

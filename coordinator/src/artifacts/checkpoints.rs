@@ -12,14 +12,14 @@
 use super::{
     ArtifactError, ArtifactStore, blocking,
     disk::{DiskError, DiskStore},
-    quota::Quota,
+    objects::Kind,
     retired_checkpoints::RetiredCheckpoints,
 };
 use crate::{records::RecordStore, shared::Shared};
 use matrixai_proto::v1::Checkpoint;
 use matrixai_protocol::{
     Hash,
-    checkpoint::{self, HEAD_BYTES, MANIFEST_BYTES_MAX, Origin},
+    checkpoint::{self, MANIFEST_BYTES_MAX, Origin},
 };
 use matrixai_state::{State, arrays::ArrayRow};
 use std::{
@@ -159,9 +159,9 @@ impl ArtifactStore {
         now_ms: u64,
         all: bool,
     ) -> Result<(SeenManifests, u64), ArtifactError> {
-        let (disk, quota) = (Arc::clone(&self.disk), Arc::clone(&self.quota));
+        let disk = Arc::clone(&self.disk);
         let swept = blocking(move || {
-            let mut sweep = Sweep { disk: &disk, quota: &quota, live, needed: BTreeMap::new() };
+            let mut sweep = Sweep { disk: &disk, live, needed: BTreeMap::new() };
             let (seen, old) = sweep.find_dropped(seen, now_ms)?;
             let bytes =
                 sweep.remove_unneeded(&old)? + if all { sweep.remove_orphans(now_ms)? } else { 0 };
@@ -176,7 +176,6 @@ impl ArtifactStore {
 /// The state of one garbage collection pass over the stored task checkpoints.
 struct Sweep<'a> {
     disk: &'a DiskStore,
-    quota: &'a Quota,
     live: LiveCheckpoints,
     /// The artifacts that each task's live checkpoints need; `None` if one of its manifests cannot
     /// be read locally.
@@ -202,7 +201,7 @@ impl Sweep<'_> {
             // own header identifies the task.
             let origin = match seen.0.get(&manifest) {
                 Some(origin) => *origin,
-                None => origin(self.disk, &manifest)?.unwrap_or(by),
+                None => self.disk.objects.origin(&manifest)?.unwrap_or(by),
             };
             next.0.insert(manifest, origin);
         }
@@ -238,13 +237,10 @@ impl Sweep<'_> {
         let mut bytes = 0;
         for (hash, of, before_ms) in old {
             let needed = self.needed(*of)?.as_ref().is_none_or(|needed| needed.contains(hash));
-            if needed || origin(self.disk, hash)? != Some(*of) {
+            if needed || self.disk.objects.origin(hash)? != Some(*of) {
                 continue;
             }
-            if let Some(size) = self.disk.remove_if_before(hash, *before_ms)? {
-                self.quota.removed(hash);
-                bytes += size;
-            }
+            bytes += self.disk.objects.remove_if_before(hash, *before_ms)?.unwrap_or(0);
         }
         Ok(bytes)
     }
@@ -253,8 +249,8 @@ impl Sweep<'_> {
     fn remove_orphans(&mut self, now_ms: u64) -> Result<u64, DiskError> {
         let before_ms = now_ms.saturating_sub(ORPHAN_AGE_MS);
         let mut old = Candidates::new();
-        for hash in self.disk.stored_before(before_ms)? {
-            old.extend(origin(self.disk, &hash)?.map(|origin| (hash, origin, before_ms)));
+        for hash in self.disk.objects.stored_before(Kind::CheckpointParts, before_ms)? {
+            old.extend(self.disk.objects.origin(&hash)?.map(|origin| (hash, origin, before_ms)));
         }
         self.remove_unneeded(&old)
     }
@@ -278,24 +274,13 @@ impl Sweep<'_> {
     }
 }
 
-/// Returns the task that stored an artifact, if the artifact is a checkpoint part and is stored
-/// locally.
-pub(super) fn origin(disk: &DiskStore, hash: &Hash) -> Result<Option<Origin>, DiskError> {
-    let Some((file, _)) = disk.read(hash)? else { return Ok(None) };
-    let mut head = Vec::with_capacity(HEAD_BYTES);
-    file.take(HEAD_BYTES as u64)
-        .read_to_end(&mut head)
-        .map_err(DiskError::io("read", &disk.path(hash)))?;
-    Ok(checkpoint::read(&head).map(|(origin, _)| origin))
-}
-
 /// Returns the parts that a manifest lists, or `None` if it is not stored locally or belongs to
 /// another task.
 fn parts(disk: &DiskStore, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, DiskError> {
     let Some((file, _)) = disk.read(manifest)? else { return Ok(None) };
     let mut bytes = Vec::new();
     let read = file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
-    read.map_err(DiskError::io("read", &disk.path(manifest)))?;
+    read.map_err(DiskError::io("read", &disk.objects.path(manifest)))?;
     let named = checkpoint::read(&bytes).filter(|(origin, _)| *origin == of);
     let named =
         named.and_then(|(_, rest)| matrixai_proto::bounded::decode::<Checkpoint>(rest).ok());
@@ -308,16 +293,14 @@ fn parts(disk: &DiskStore, manifest: &Hash, of: Origin) -> Result<Option<Vec<Has
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{artifacts::disk::Presence, links::Links};
+    use crate::{
+        artifacts::{disk::Presence, quota::Holder, tests::put_at},
+        links::Links,
+    };
     use matrixai_proto::{envelope::Signer, v1::CheckpointPart};
-    use matrixai_protocol::sha256;
     use matrixai_state::ids::AccountId;
     use matrixai_transport::Dialer;
     use prost::Message as _;
-    use std::{
-        fs::File,
-        time::{Duration, SystemTime},
-    };
 
     const OF: Origin = ([1; 20], 0);
 
@@ -329,19 +312,8 @@ mod tests {
     impl Store {
         /// Stores an artifact at a given ledger time.
         fn put(&self, bytes: &[u8], at_ms: u64) -> Hash {
-            let hash = sha256(&[bytes]);
-            let size = bytes.len() as u64;
-
-            let mut upload = self.artifacts.disk.upload(hash, size, 0).unwrap();
-            upload.write(bytes).unwrap();
-            upload.commit().unwrap();
-            self.artifacts
-                .quota
-                .hold(hash, size, &[super::super::quota::Holder::loose(AccountId([9; 20]))], false)
-                .unwrap();
-            let file = File::options().write(true).open(self.artifacts.disk.path(&hash)).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms)).unwrap();
-            hash
+            let holder = Holder::loose(AccountId([9; 20]));
+            put_at(&self.artifacts.disk, bytes, holder, at_ms)
         }
 
         fn part(&self, of: Origin, text: &str, at_ms: u64) -> Hash {
@@ -365,7 +337,8 @@ mod tests {
     fn store() -> Store {
         let dir = tempfile::tempdir().unwrap();
         let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
-        let artifacts = ArtifactStore::open(dir.path(), 1 << 20, links, Arc::default()).unwrap();
+        let artifacts =
+            ArtifactStore::open(dir.path(), (1 << 20, None), links, Arc::default()).unwrap();
         Store { artifacts, _folder: dir }
     }
 
@@ -431,7 +404,12 @@ mod tests {
             .unwrap();
         assert!(!store.has(&again) && !store.has(&others) && store.has(&data));
         assert!(
-            store.artifacts.quota().reserve(AccountId([9; 20]), (&[0; 32], 996), 1_000).is_ok(),
+            store
+                .artifacts
+                .quota
+                .reserve(AccountId([9; 20]), (&[0; 32], 996), 1_000)
+                .unwrap()
+                .is_ok(),
             "the quota was not released"
         );
     }

@@ -2,7 +2,7 @@
 //! releases their holders, and deletes the artifacts that nobody else holds or names.
 
 use super::{
-    ArtifactError, ArtifactStore, blocking, checkpoints,
+    ArtifactError, ArtifactStore, blocking,
     disk::DiskError,
     inventory::{Inventory, holders_of},
     quota::Holder,
@@ -47,6 +47,10 @@ pub(super) async fn run(shared: Shared, records: Arc<RecordStore>, kept_ms: u64)
         tokio::select! {
             _ = ticks.tick() => {}
             () = shared.stopping() => return,
+        }
+        let catalog = Arc::clone(&shared.artifacts().disk.objects.catalog);
+        if let Err(error) = blocking(move || catalog.erase_deleted()).await {
+            tracing::warn!(%error, "could not erase deleted artifacts from their catalog");
         }
         // A state that lags may lack a later job that needs the same vault.
         let Some(state) = shared.stale_view().ok().filter(|_| shared.has_caught_up()) else {
@@ -127,8 +131,10 @@ impl ArtifactStore {
         }
         fetch_descriptions(self, (&state, &records), before_ms).await?;
         let this = self.clone();
-        let work =
-            move || Ok(this.delete_now(&records.reader(&state), (before_ms, started_ms), plan));
+        let work = move || {
+            let done = this.delete_now(&records.reader(&state), (before_ms, started_ms), plan);
+            this.disk.objects.catalog.erase_deleted().map(|()| done)
+        };
         let done = blocking(work).await??;
         self.update_gauges();
         Ok(done)
@@ -139,11 +145,14 @@ impl ArtifactStore {
         reader: &Reader<'_>,
         before_ms: u64,
         mut due: BTreeSet<[u8; 20]>,
-    ) -> Result<Plan, RecordError> {
+    ) -> Result<Plan, ArtifactError> {
         let state = with_deleted(reader, &due)?;
         let inventory = Inventory::new(&state, before_ms);
         due.retain(|id| state.owner_of(JobId(*id)).is_none() || !inventory.keeps(JobId(*id)));
-        let released = due.iter().flat_map(|id| self.releases(&inventory, *id)).collect();
+        let mut released = Vec::new();
+        for id in &due {
+            released.extend(self.releases(&inventory, *id)?);
+        }
         Ok(Plan { state, done: due, released })
     }
 
@@ -169,26 +178,32 @@ impl ArtifactStore {
     }
 
     /// Returns the artifacts of a deleted job or volume, each with the holder that gives it up.
-    fn releases(&self, inventory: &Inventory<'_>, id: [u8; 20]) -> Vec<(Holder, Hash)> {
-        let Some(deletion) = inventory.state.deletion(id) else { return Vec::new() };
-        let held =
-            |holder: Holder| self.quota.held_by(holder).into_iter().map(move |hash| (holder, hash));
+    fn releases(
+        &self,
+        inventory: &Inventory<'_>,
+        id: [u8; 20],
+    ) -> Result<Vec<(Holder, Hash)>, DiskError> {
+        let Some(deletion) = inventory.state.deletion(id) else { return Ok(Vec::new()) };
+        let held = |holder: Holder| -> Result<Vec<_>, DiskError> {
+            Ok(self.quota.held_by(holder)?.into_iter().map(|hash| (holder, hash)).collect())
+        };
         if inventory.state.owner_of(JobId(id)).is_none() {
-            return held(Holder::of_vault(deletion.owner, storage::vault(&id))).collect();
+            return held(Holder::of_vault(deletion.owner, storage::vault(&id)));
         }
-        let loose = Holder::loose(deletion.owner);
-        let mut others = self.quota.held_by(loose);
-        exclude_job(&self.disk, inventory.state, JobId(id), &mut others);
-        let public_inputs = held(loose).filter(|(_, hash)| !others.contains(hash));
+        let mut public_inputs = held(Holder::loose(deletion.owner))?;
+        let mut others = public_inputs.iter().map(|(_, hash)| *hash).collect();
+        exclude_job(&self.disk, inventory.state, JobId(id), &mut others)?;
+        public_inputs.retain(|(_, hash)| !others.contains(hash));
         // A public job can resume from the checkpoints of another vault.
-        let is_public = inventory.state.output_scope(JobId(id)).is_none();
-        let is_shared =
-            |hash: &Hash| is_public && !matches!(checkpoints::origin(&self.disk, hash), Ok(None));
-        holders_of(inventory.state, JobId(id))
-            .flat_map(held)
-            .filter(|(_, hash)| !is_shared(hash))
-            .chain(public_inputs)
-            .collect()
+        let (is_public, mut released) =
+            (inventory.state.output_scope(JobId(id)).is_none(), Vec::new());
+        for holder in holders_of(inventory.state, JobId(id)) {
+            for (holder, hash) in held(holder)? {
+                let is_shared = is_public && self.disk.objects.origin(&hash)?.is_some();
+                released.extend((!is_shared).then_some((holder, hash)));
+            }
+        }
+        Ok([released, public_inputs].concat())
     }
 
     /// Takes a holder from an artifact. If it was the last one, the artifact is deleted, provided that
@@ -199,12 +214,10 @@ impl ArtifactStore {
         hash: &Hash,
         before_ms: Option<u64>,
     ) -> Result<(), DiskError> {
-        match before_ms.filter(|_| self.quota.holders(hash) == [holder]) {
-            Some(before_ms) if self.disk.remove_if_before(hash, before_ms)?.is_some() => {
-                self.quota.removed(hash)
-            }
-            Some(_) => {}
-            None => self.quota.release(hash, holder),
+        let is_last = self.quota.holders(hash)? == [holder];
+        match before_ms.filter(|_| is_last) {
+            Some(before_ms) => drop(self.disk.objects.remove_if_before(hash, before_ms)?),
+            None => self.quota.release(hash, holder)?,
         }
         Ok(())
     }

@@ -1,23 +1,25 @@
-//! One coordinator's content-addressed files, stored as `<2 hex>/<64 hex>`, with unfinished uploads
-//! under `partial/`. All operations block, so [`super::Artifacts`] runs them on blocking threads.
+//! One directory of the artifact store, with its size limit and its unfinished uploads under `partial/`.
+//! All operations block, so [`super::ArtifactStore`] runs them on blocking threads.
 //!
-//! A file under its final name is always complete and durable. It is written under a temporary
-//! name, synced, checked against its hash and then renamed, and the directory is synced before
-//! success is reported.
+//! An upload is written under a temporary name and checked against its hash before it becomes one of the
+//! [`Objects`].
 
-use super::upload::Upload;
-use crate::clock;
+pub(crate) use super::error::DiskError;
+
+use super::{
+    layout::{self, entries, parse_hash, sync_dir},
+    objects::{Objects, Opened},
+    offloading::Offloader,
+    upload::Upload,
+};
+use crate::bucket::OperatorBucket;
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, ErrorKind},
+    fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, SystemTime},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::SystemTime,
 };
 
 /// The subdirectory that holds unfinished uploads.
@@ -27,105 +29,26 @@ pub(super) const PARTIAL: &str = "partial";
 /// of the same artifact.
 const TEMP: &str = "temp";
 
-/// The reason that the disk store refused an operation or failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DiskError {
-    /// The artifact exceeds the maximum size.
-    #[error("an artifact may be at most {max} bytes, but this one declares {size}")]
-    TooLarge {
-        /// The artifact's size as declared by the uploader, in bytes.
-        size: u64,
-        /// The maximum size, [`MODEL_BYTES_MAX`].
-        max: u64,
-    },
-    /// The store has reached its size limit, or the disk is full.
-    #[error(
-        "the artifact store {} is full: {need} bytes are needed and {free} are free. The \
-         coordinator's operator can free disk space or raise `artifacts.bytes_max`",
-        path.display()
-    )]
-    Full {
-        /// The store's directory.
-        path: PathBuf,
-        /// The number of bytes of storage that the upload needs.
-        need: u64,
-        /// The number of bytes left under the limit; 0 if the disk itself is full.
-        free: u64,
-    },
-    /// An upload cannot be resumed because another upload of the same artifact is in progress.
-    #[error("another upload of this artifact is in progress: query its status again")]
-    Busy,
-    /// The resume offset differs from the length of the partial file.
-    #[error("this upload must resume at offset {received}, not at {offset}")]
-    WrongOffset {
-        /// The number of bytes received so far.
-        received: u64,
-        /// The offset that the sender requested.
-        offset: u64,
-    },
-    /// The upload sent more bytes than it declared.
-    #[error("the upload exceeds its declared size of {size} bytes")]
-    ExceedsDeclaredSize {
-        /// The artifact's size as declared by the uploader, in bytes.
-        size: u64,
-    },
-    /// The upload ended early. The data received is kept, so the upload can resume.
-    #[error("only {received} of {size} bytes were received: resume the upload from that offset")]
-    Incomplete {
-        /// The number of bytes received so far.
-        received: u64,
-        /// The artifact's size as declared by the uploader, in bytes.
-        size: u64,
-    },
-    /// The data does not match the artifact's hash and has been discarded.
-    #[error("the data has the SHA-256 {got}, but {wanted} was expected")]
-    WrongHash {
-        /// The expected hash, in hexadecimal.
-        wanted: String,
-        /// The hash of the received data, in hexadecimal.
-        got: String,
-    },
-    /// The file system failed.
-    #[error("{what} {}: {source}", path.display())]
-    Io {
-        /// The operation that failed, as a verb phrase.
-        what: &'static str,
-        /// The file or directory involved.
-        path: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
-}
-
-impl DiskError {
-    /// Returns a closure for `map_err` that adds the operation and the path to an I/O error.
-    pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { what, path: path.to_owned(), source }
-    }
-}
-
 /// A directory of content-addressed files with a size limit, shared through an `Arc`.
 #[derive(Debug)]
 pub(crate) struct DiskStore {
-    root: PathBuf,
+    this: Weak<Self>,
+    pub(super) objects: Objects,
+    pub(super) bucket: Option<Arc<OperatorBucket>>,
     bytes_max: u64,
-    /// The latest known ledger time, in milliseconds.
-    now_ms: AtomicU64,
+    /// The locks, by the first byte of a hash, that let concurrent readers share a download from the bucket.
+    restoring: [Mutex<()>; 256],
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The total size of complete artifacts, partial uploads and the space reserved for running
-    /// uploads.
+    /// The total size of partial uploads and of the space reserved for running uploads.
     bytes: u64,
     /// The lengths of the partial uploads that are not being written.
     idle: BTreeMap<PathBuf, u64>,
     /// The resumable uploads that are being written.
     busy: BTreeSet<PathBuf>,
-    /// Artifacts whose directory has not been synced since they were renamed, so a crash could
-    /// still undo the rename.
-    unsynced: BTreeSet<PathBuf>,
     temps: u64,
 }
 
@@ -144,45 +67,38 @@ impl DiskStore {
     ///
     /// # Errors
     /// Returns [`DiskError::Io`] with the path that could not be read or created.
-    pub(crate) fn open(root: &Path, bytes_max: u64) -> Result<Arc<Self>, DiskError> {
-        let partial = root.join(PARTIAL);
-        fs::create_dir_all(&partial).map_err(DiskError::io("create directory", &partial))?;
+    pub(super) fn open(
+        objects: Objects,
+        bytes_max: u64,
+        bucket: Option<Arc<OperatorBucket>>,
+    ) -> Result<Arc<Self>, DiskError> {
+        let partial = objects.root.join(PARTIAL);
         // All subdirectories are created and synced now, so that no upload has to wait for that.
-        let dirs: Vec<PathBuf> = (0..=u8::MAX).map(|byte| root.join(hex::encode([byte]))).collect();
-        for dir in &dirs {
-            fs::create_dir_all(dir).map_err(DiskError::io("create directory", dir))?;
+        for dir in layout::directories(&objects.root).chain([partial.clone()]) {
+            fs::create_dir_all(&dir).map_err(DiskError::io("create directory", &dir))?;
         }
-        sync_dir(root)?;
-        let mut inner = Inner::default();
-        for dir in &dirs {
-            let files = entries(dir)?;
-            if !files.is_empty() {
-                // The previous process may have exited between a rename and its sync.
-                sync_dir(dir)?;
-            }
-            for file in files {
-                match file.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
-                    Some(_) => inner.bytes += length(&file)?,
-                    None => {
-                        tracing::warn!(path = %file.display(), "ignoring a file in the artifact \
-                            store whose name is not a hash")
-                    }
-                }
-            }
-        }
-        let disk = Self {
-            root: root.to_owned(),
+        sync_dir(&objects.root)?;
+        let disk = Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            objects,
+            bucket,
             bytes_max,
-            now_ms: AtomicU64::new(0),
-            inner: Mutex::new(inner),
-        };
+            restoring: std::array::from_fn(|_| Mutex::default()),
+            inner: Mutex::default(),
+        });
         disk.sweep(&partial)?;
-        Ok(Arc::new(disk))
+        Ok(disk)
+    }
+
+    /// Opens the durable artifacts of a store without a bucket.
+    #[cfg(test)]
+    pub(crate) fn local(root: &Path, bytes_max: u64) -> Result<Arc<Self>, DiskError> {
+        Self::open(Objects::open(root)?, bytes_max, None)
     }
 
     fn sweep(&self, partial: &Path) -> Result<(), DiskError> {
         for file in entries(partial)? {
-            let len = length(&file)?;
+            let len = layout::length(&file)?.unwrap_or(0);
             let resumable = parse_partial(&file).is_some_and(|(hash, size)| {
                 len <= size && !matches!(self.presence(&hash), Ok(Presence::Complete(_)))
             });
@@ -204,19 +120,10 @@ impl DiskStore {
     /// # Errors
     /// Returns [`DiskError::Io`] if the file system fails.
     pub(crate) fn presence(&self, hash: &Hash) -> Result<Presence, DiskError> {
-        let path = self.path(hash);
-        match fs::metadata(&path) {
-            Ok(data) => {
-                let unsynced = self.lock().unsynced.contains(&path);
-                if unsynced {
-                    sync_dir(path.parent().expect("an artifact's path has a parent directory"))?;
-                }
-                return Ok(Presence::Complete(data.len()));
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(DiskError::io("stat", &path)(error)),
+        if let Some(location) = self.objects.locate(hash)? {
+            return Ok(Presence::Complete(location.size));
         }
-        let prefix = self.root.join(PARTIAL).join(hex::encode(hash));
+        let prefix = self.root().join(PARTIAL).join(hex::encode(hash));
         let inner = self.lock();
         let received = inner
             .idle
@@ -226,19 +133,51 @@ impl DiskStore {
         Ok(Presence::Partial(received.max().unwrap_or(0)))
     }
 
-    /// Opens a complete artifact for reading. Returns `None` if it is not stored.
+    /// Opens a complete artifact for reading, and returns it with its size. Returns `None` if it is not
+    /// stored. An artifact that is only in the bucket is downloaded first.
     ///
     /// # Errors
-    /// Returns [`DiskError::Io`] if the file system fails.
-    pub(crate) fn read(&self, hash: &Hash) -> Result<Option<(File, u64)>, DiskError> {
-        let path = self.path(hash);
-        let file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(DiskError::io("open", &path)(error)),
+    /// Fails if the disk or the bucket fails, or if the download does not fit.
+    pub(super) fn read(&self, hash: &Hash) -> Result<Option<Opened>, DiskError> {
+        loop {
+            if let Some(contents) = self.objects.read(hash)? {
+                return Ok(Some(contents));
+            }
+            // Another upload may evict the copy again before it is opened.
+            if !self.restore(hash, 0)? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Makes sure that a stored artifact is on this disk, which may exceed its limit by `excess` bytes for
+    /// that. Returns `false` if the artifact is not stored.
+    pub(super) fn restore(&self, hash: &Hash, excess: u64) -> Result<bool, DiskError> {
+        let is_local = || Ok(self.objects.locate(hash)?.map(|of| (of.is_local(), of.size)));
+        if let found @ (None | Some((true, _))) = is_local()? {
+            return Ok(found.is_some());
+        }
+        let _turn = self.restoring[usize::from(hash[0])].lock();
+        let (size, this) = match (is_local()?, self.this.upgrade()) {
+            (Some((false, size)), Some(this)) => (size, this),
+            (found, _) => return Ok(found.is_some()),
         };
-        let size = file.metadata().map_err(DiskError::io("stat", &path))?.len();
-        Ok(Some((file, size)))
+        let offloader = self.offloader().ok_or_else(|| {
+            DiskError::Bucket(
+                "`bucket.url` is not set, but a bucket holds this artifact".to_owned(),
+            )
+        })?;
+        let mut upload = this.upload_beyond_limit(*hash, size, excess)?;
+        let is_found = offloader.download((hash, size), &mut |bytes| upload.write(bytes))?;
+        match is_found.then(|| upload.commit_for(None)) {
+            None | Some(Err(DiskError::WrongHash { .. })) => offloader.forget(hash).map(|()| false),
+            Some(committed) => committed.map(|()| true),
+        }
+    }
+
+    /// Returns the operations on the bucket, if the store has one.
+    pub(super) fn offloader(&self) -> Option<Offloader<'_>> {
+        self.bucket.as_deref().map(|bucket| Offloader { objects: &self.objects, bucket })
     }
 
     /// Starts an upload, or resumes one that was interrupted after `offset` bytes. If the same
@@ -260,8 +199,8 @@ impl DiskStore {
         offset: u64,
     ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
-        let [path, other] =
-            names.map(|name| self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
+        let [path, other] = names
+            .map(|name| self.root().join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
         {
             let mut inner = self.lock();
             if inner.busy.contains(&path) {
@@ -333,81 +272,14 @@ impl DiskStore {
             let mut inner = self.lock();
             self.reserve(&mut inner, size, self.bytes_max.saturating_add(excess))?;
             inner.temps += 1;
-            self.root.join(PARTIAL).join(format!("{}.{}.{TEMP}", hex::encode(hash), inner.temps))
+            self.root().join(PARTIAL).join(format!("{}.{}.{TEMP}", hex::encode(hash), inner.temps))
         };
         Upload::open(Arc::clone(self), path, false, hash, size, 0)
     }
 
-    /// Deletes an artifact that has been found to be corrupt, so that it is fetched again.
-    ///
-    /// # Errors
-    /// Returns [`DiskError::Io`] if the file system fails.
-    pub(crate) fn discard(&self, hash: &Hash) -> Result<(), DiskError> {
-        let path = self.path(hash);
-        let Ok(Presence::Complete(size)) = self.presence(hash) else { return Ok(()) };
-        fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
-        let mut inner = self.lock();
-        inner.bytes = inner.bytes.saturating_sub(size);
-        Ok(())
-    }
-
-    /// Sets the ledger time, which is the lower bound for the timestamps of files stored from now
-    /// on.
-    pub(super) fn set_ledger_time(&self, now_ms: u64) {
-        self.now_ms.store(now_ms, Ordering::Relaxed);
-    }
-
-    /// Refreshes the timestamp of an artifact that has been stored again. An artifact that has just
-    /// been deleted is not an error.
-    pub(super) fn touch(&self, hash: &Hash) -> Result<(), DiskError> {
-        let path = self.path(hash);
-        // Retention checks a file's age again under this lock before deleting it.
-        let _inner = self.lock();
-        match File::options().write(true).open(&path) {
-            Ok(file) => self.stamp(&file).map_err(DiskError::io("set the time of", &path)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(DiskError::io("open", &path)(error)),
-        }
-    }
-
-    /// Sets a file's modification time to the later of ledger time and the wall clock. Ledger time
-    /// lags on a coordinator that is catching up, and the wall clock can be set back.
-    pub(super) fn stamp(&self, file: &File) -> io::Result<()> {
-        let now_ms = self.now_ms.load(Ordering::Relaxed).max(clock::wall_ms());
-        file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(now_ms))
-    }
-
-    /// Returns the complete artifacts stored before the ledger time `before_ms`.
-    pub(super) fn stored_before(&self, before_ms: u64) -> Result<BTreeSet<Hash>, DiskError> {
-        let mut old = BTreeSet::new();
-        for dir in (0..=u8::MAX).map(|byte| self.root.join(hex::encode([byte]))) {
-            let files = entries(&dir)?.into_iter().filter(|path| is_before(path, before_ms));
-            old.extend(files.filter_map(|path| parse_hash(path.file_name()?.to_str()?)));
-        }
-        Ok(old)
-    }
-
-    /// Deletes an artifact unless it has been stored again since `before_ms`. Returns its size if
-    /// it was deleted.
-    pub(super) fn remove_if_before(
-        &self,
-        hash: &Hash,
-        before_ms: u64,
-    ) -> Result<Option<u64>, DiskError> {
-        let path = self.path(hash);
-        let mut inner = self.lock();
-        if !is_before(&path, before_ms) {
-            return Ok(None);
-        }
-        let size = length(&path)?;
-        fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
-        inner.bytes = inner.bytes.saturating_sub(size);
-        Ok(Some(size))
-    }
-
     /// Returns the number of bytes stored or reserved for running uploads.
     pub(crate) fn bytes(&self) -> u64 {
-        self.lock().bytes
+        self.lock().bytes + self.objects.catalog.local_bytes(self.objects.area)
     }
 
     /// Returns the store's size limit, in bytes.
@@ -417,39 +289,7 @@ impl DiskStore {
 
     /// Returns the store's directory.
     pub(crate) fn root(&self) -> &Path {
-        &self.root
-    }
-
-    /// Returns the path of a complete artifact.
-    pub(super) fn path(&self, hash: &Hash) -> PathBuf {
-        let name = hex::encode(hash);
-        self.root.join(&name[..2]).join(&name)
-    }
-
-    /// Renames a finished upload into place, unless an identical upload finished first. The caller
-    /// must then call [`DiskStore::sync_placed`].
-    ///
-    /// The rename happens under the lock, so that exactly one of two identical uploads is counted.
-    pub(super) fn rename_into_place(
-        &self,
-        from: &Path,
-        target: &Path,
-    ) -> Result<UploadRemains, DiskError> {
-        let mut inner = self.lock();
-        if target.exists() {
-            return Ok(UploadRemains::Nothing);
-        }
-        fs::rename(from, target).map_err(DiskError::io("rename into place", target))?;
-        inner.unsynced.insert(target.to_owned());
-        Ok(UploadRemains::Complete)
-    }
-
-    /// Syncs the directory of a renamed artifact, which makes its name durable. A duplicate upload
-    /// calls this too, because the first upload may not have synced yet.
-    pub(super) fn sync_placed(&self, target: &Path) -> Result<(), DiskError> {
-        sync_dir(target.parent().expect("an artifact's path has a parent directory"))?;
-        self.lock().unsynced.remove(target);
-        Ok(())
+        &self.objects.root
     }
 
     /// Releases a finished upload's reservation and accounts for the bytes that it left on disk.
@@ -459,7 +299,6 @@ impl DiskStore {
         inner.bytes = inner.bytes.saturating_sub(reserved);
         match kept {
             UploadRemains::Nothing => {}
-            UploadRemains::Complete => inner.bytes += reserved,
             UploadRemains::Partial(len) => {
                 debug_assert!(resumable, "only resumable uploads leave a part");
                 inner.bytes += len;
@@ -475,16 +314,21 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Reserves `need` bytes of `limit`, evicting idle partial uploads if necessary, least recently modified
-    /// first.
+    /// Reserves `need` bytes of `limit`. If necessary, it evicts the files that are also in the bucket, and
+    /// then idle partial uploads, least recently modified first.
     fn reserve(&self, inner: &mut Inner, need: u64, limit: u64) -> Result<(), DiskError> {
-        let excess = (inner.bytes + need).saturating_sub(limit);
+        if let Some((offloader, room)) = self.offloader().zip(limit.checked_sub(inner.bytes + need))
+        {
+            offloader.evict_to(room)?;
+        }
+        let complete = self.objects.catalog.local_bytes(self.objects.area);
+        let excess = (complete + inner.bytes + need).saturating_sub(limit);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {
             let mut oldest: Vec<(SystemTime, PathBuf)> =
                 inner.idle.keys().map(|p| (modified_time(p), p.clone())).collect();
             oldest.sort();
             for (_, path) in oldest {
-                if inner.bytes + need <= limit {
+                if complete + inner.bytes + need <= limit {
                     break;
                 }
                 fs::remove_file(&path).map_err(DiskError::io("remove", &path))?;
@@ -493,9 +337,9 @@ impl DiskStore {
                     for a new one");
             }
         }
-        if inner.bytes + need > limit {
-            let free = limit.saturating_sub(inner.bytes);
-            return Err(DiskError::Full { path: self.root.clone(), need, free });
+        if complete + inner.bytes + need > limit {
+            let free = limit.saturating_sub(complete + inner.bytes);
+            return Err(DiskError::Full { path: self.root().to_owned(), need, free });
         }
         inner.bytes += need;
         Ok(())
@@ -508,12 +352,11 @@ impl DiskStore {
     }
 }
 
-/// The data that a finished or interrupted upload leaves on disk.
+/// The data that a finished or interrupted upload leaves among the partial files.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum UploadRemains {
     Nothing,
     Partial(u64),
-    Complete,
 }
 
 /// Returns the name of the partial file of one key's private upload. If the artifact's hash were
@@ -523,38 +366,10 @@ pub(crate) fn private_partial_name(hash: &Hash, key: &[u8]) -> Hash {
     matrixai_protocol::sha256(&[b"MatrixAI/upload/v1", hash, key])
 }
 
-fn entries(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
-    let read = fs::read_dir(dir).map_err(DiskError::io("read directory", dir))?;
-    read.map(|entry| Ok(entry.map_err(DiskError::io("read directory", dir))?.path())).collect()
-}
-
-fn sync_dir(dir: &Path) -> Result<(), DiskError> {
-    File::open(dir).and_then(|file| file.sync_all()).map_err(DiskError::io("sync directory", dir))
-}
-
-fn length(file: &Path) -> Result<u64, DiskError> {
-    Ok(fs::metadata(file).map_err(DiskError::io("stat", file))?.len())
-}
-
 /// Returns a file's modification time, which only orders partial uploads for eviction. Without
 /// timestamps the order is arbitrary.
 fn modified_time(path: &Path) -> SystemTime {
     fs::metadata(path).and_then(|data| data.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
-}
-
-/// Whether a file exists and was stored before the ledger time `before_ms`.
-fn is_before(path: &Path, before_ms: u64) -> bool {
-    let stored = fs::metadata(path).and_then(|data| data.modified());
-    stored.is_ok_and(|stored| stored < SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
-}
-
-fn parse_hash(name: &str) -> Option<Hash> {
-    // Only lower-case names are valid. Otherwise a file could count towards the limit without ever
-    // being served.
-    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return None;
-    }
-    hex::decode(name).ok()?.try_into().ok()
 }
 
 fn parse_partial(file: &Path) -> Option<(Hash, u64)> {

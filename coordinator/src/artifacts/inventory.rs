@@ -1,7 +1,7 @@
 //! Relates the holders of artifacts to the jobs, listings and volumes in the ledger: which of them
 //! still need their data, and how much each of them has.
 
-use super::{ArtifactStore, quota::Holder};
+use super::{ArtifactError, ArtifactStore, blocking, quota::Holder};
 use crate::records::{Lookup, Reader, RecordError};
 use matrixai_proto::v1::StoredItem;
 use matrixai_protocol::{calendar::DAY_MS, storage};
@@ -14,6 +14,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ops::ControlFlow,
+    sync::Arc,
 };
 
 /// The number of an account's largest holders whose retired jobs a listing looks up. The others count as
@@ -162,18 +163,26 @@ fn with_retired_holders(
 }
 
 impl ArtifactStore {
+    /// Returns the bytes that each of an account's holders has.
+    pub(crate) async fn sizes(
+        &self,
+        account: AccountId,
+    ) -> Result<BTreeMap<Holder, u64>, ArtifactError> {
+        let quota = Arc::clone(&self.quota);
+        blocking(move || quota.sizes(account)).await
+    }
+
     /// Lists what this coordinator stores for an account, largest first. Inputs that several jobs
     /// share count for the newest of them. This reads all jobs in the state, and so blocks.
     ///
     /// # Errors
     /// Fails while this coordinator is fetching records.
     pub(crate) fn items(
-        &self,
         records: &Reader<'_>,
-        account: AccountId,
+        (account, mut sizes): (AccountId, BTreeMap<Holder, u64>),
         keep_days: u32,
     ) -> Result<Vec<StoredItem>, RecordError> {
-        let (mut sizes, mut items) = (self.quota.sizes(account), Vec::new());
+        let mut items = Vec::new();
         let (state, retired) = &with_retired_holders(records, account, &sizes)?;
         let kept_ms = u64::from(keep_days) * DAY_MS;
         let expiry = |ended_ms: Option<u64>| {

@@ -1,11 +1,69 @@
-//! Gives this coordinator's own findings access to artifacts as local files.
+//! The operations on the store that concern only this coordinator: queries of its catalog, access to
+//! artifacts as local files, and the upkeep of its bucket.
 
-use super::{ArtifactError, ArtifactStore, disk::Presence, evidence::Space};
+use super::{
+    ArtifactError, ArtifactStore,
+    audiences::Readers,
+    blocking,
+    disk::{DiskError, Presence},
+    evidence::Space,
+    quota::{Holder, Reservation},
+};
+use crate::bucket::OperatorBucket;
 use matrixai_protocol::Hash;
-use matrixai_state::custody::AccessScope;
-use std::path::PathBuf;
+use matrixai_state::{custody::AccessScope, ids::AccountId};
+use std::{path::PathBuf, sync::Arc};
 
 impl ArtifactStore {
+    /// Returns the access control list of an artifact.
+    pub(crate) async fn readers(&self, hash: Hash) -> Result<Readers, ArtifactError> {
+        let disk = Arc::clone(&self.disk);
+        blocking(move || disk.objects.readers(&hash)).await
+    }
+
+    pub(crate) async fn holders(&self, hash: Hash) -> Result<Vec<Holder>, ArtifactError> {
+        let quota = Arc::clone(&self.quota);
+        blocking(move || quota.holders(&hash)).await
+    }
+
+    /// Returns the total size of the distinct artifacts that an account holds, in bytes.
+    pub(crate) async fn usage_of(&self, account: AccountId) -> Result<u64, ArtifactError> {
+        let quota = Arc::clone(&self.quota);
+        blocking(move || quota.usage(account)).await
+    }
+
+    /// Reserves room for an artifact of an account, within a `limit` in bytes unless that is 0. The inner
+    /// error is the account's usage, if the upload would exceed the limit.
+    pub(crate) async fn reserve(
+        &self,
+        account: AccountId,
+        (hash, size): (Hash, u64),
+        limit: u64,
+    ) -> Result<Result<Reservation, u64>, ArtifactError> {
+        let quota = Arc::clone(&self.quota);
+        blocking(move || quota.reserve(account, (&hash, size), limit)).await
+    }
+
+    /// Returns the operator's bucket, if one is configured.
+    pub(crate) fn bucket(&self) -> Option<Arc<OperatorBucket>> {
+        self.disk.bucket.clone()
+    }
+
+    /// Whether an earlier release may still open the data directory again.
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.disk.objects.is_migrating()
+    }
+
+    /// Does a batch of the bucket's work, and returns whether there was any. The local copies then take at
+    /// most half of the store's limit, so that the rest is free for an outage. Blocks.
+    pub(crate) fn offload(&self) -> Result<bool, DiskError> {
+        let Some(offloader) = self.disk.offloader() else { return Ok(false) };
+        let (has_worked, evicted) =
+            (offloader.step(), offloader.evict_to(self.disk.bytes_max() / 2));
+        self.update_gauges();
+        evicted.and(has_worked)
+    }
+
     /// Fetches a durable artifact if necessary, and returns its path and size. Returns `None` if a
     /// majority of the coordinators lacks it. The copy may use the reserve, because a finding needs it.
     pub(crate) async fn local_file(
@@ -16,8 +74,11 @@ impl ArtifactStore {
             Err(ArtifactError::Unknown(_)) => return Ok(None),
             fetched => fetched?,
         }
-        match self.stat(hash).await? {
-            Presence::Complete(size) => Ok(Some((self.disk.path(&hash), size))),
+        let disk = Arc::clone(&self.disk);
+        match blocking(move || disk.objects.unpack(&hash).and_then(|()| disk.presence(&hash)))
+            .await?
+        {
+            Presence::Complete(size) => Ok(Some((self.disk.objects.path(&hash), size))),
             Presence::Partial(_) => Err(ArtifactError::Unanswered(hex::encode(hash))),
         }
     }
@@ -28,10 +89,11 @@ impl ArtifactStore {
         hash: Hash,
         is_selected: impl Fn(&AccessScope) -> bool,
     ) -> Result<bool, ArtifactError> {
-        if !self.audiences.allows(&hash, &is_selected) {
-            self.sync_audiences(hash).await?;
+        if self.readers(hash).await?.allows(&is_selected) {
+            return Ok(true);
         }
-        Ok(self.audiences.allows(&hash, is_selected))
+        self.sync_audiences(hash).await?;
+        Ok(self.readers(hash).await?.allows(is_selected))
     }
 
     /// Reads a local artifact to its end, which deletes it if it is damaged.

@@ -1,8 +1,8 @@
 //! Copies artifacts to and from other coordinators. Data from a peer is accepted only if it matches
 //! the artifact's hash.
 
-use super::quota::Holder;
 use super::{ArtifactError, ArtifactStore, audiences::Audience, disk::DiskError, evidence::Space};
+use super::{objects::Claims, quota::Holder};
 use futures::StreamExt as _;
 use matrixai_proto::{
     artifacts::{self as client, Download, DownloadError},
@@ -91,9 +91,8 @@ pub(super) async fn store(
     let known = stat(artifacts, &peer, hash).await?;
     // An artifact that is public here is public on the peer too, whichever audience the latest
     // upload named.
-    let audience = Some(audience)
-        .filter(|_| !artifacts.audiences.allows(&hash, |_| false))
-        .map(Audience::to_wire);
+    let is_public = artifacts.readers(hash).await?.allows(|_| false);
+    let audience = (!is_public).then(|| audience.to_wire());
     // If the peer already has the artifact, only the header is sent.
     let chunks = if known.complete && known.size == size {
         mpsc::channel(1).1
@@ -176,13 +175,12 @@ pub(super) async fn fetch(
     };
     let first =
         tokio::time::timeout(COPY_TIMEOUT, opening).await.map_err(|_| PeerError::Timeout)??;
-    let (size, wait) = (download.size(), copy_timeout(download.size()));
+    let wait = copy_timeout(download.size());
     let holders: Vec<Holder> =
         stat(artifacts, &peer, hash).await?.holders.iter().filter_map(Holder::from_wire).collect();
-    tokio::time::timeout(wait, receive(artifacts, peer.id, (hash, space), first, download))
+    tokio::time::timeout(wait, receive(artifacts, peer.id, (hash, space, holders), first, download))
         .await
-        .map_err(|_| PeerError::Timeout)??;
-    Ok(artifacts.hold((hash, size), &holders, false).await?)
+        .map_err(|_| PeerError::Timeout)?
 }
 
 const fn copy_timeout(size: u64) -> Duration {
@@ -198,7 +196,7 @@ pub(super) const fn transfer_time(size: u64) -> Duration {
 async fn receive(
     artifacts: &ArtifactStore,
     peer: u64,
-    (hash, space): (Hash, Space),
+    (hash, space, holders): (Hash, Space, Vec<Holder>),
     first: Vec<u8>,
     download: Download,
 ) -> Result<(), PeerError> {
@@ -210,7 +208,7 @@ async fn receive(
         }
     });
     let chunks = futures::stream::once(futures::future::ready(Ok(first))).chain(rest);
-    artifacts.write_whole((hash, size), space, chunks, &audiences).await.map_err(|error| match error {
+    artifacts.write_whole((hash, size), space, chunks, Claims { audiences, holders }).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
             tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent data that does not \
                 match the requested artifact's hash");

@@ -4,7 +4,7 @@
 //! Other artifacts are deleted, which releases their quota. Records keep the hashes permanently,
 //! so anyone who has the data can still prove that it is the original.
 //!
-//! Each coordinator applies retention independently, using ledger time. A file's timestamp is never
+//! Each coordinator applies retention independently, using ledger time. An artifact's timestamp is never
 //! earlier than the ledger time at which it was last stored, so a clock jump cannot make it expire.
 //! No coordination is needed, and the replicas of an artifact are deleted within hours of each
 //! other.
@@ -17,18 +17,15 @@ use super::{
 };
 use super::{
     ArtifactStore, blocking, checkpoints,
-    disk::{DiskStore, Presence},
-    is_stored,
+    disk::{DiskError, DiskStore, Presence},
+    objects::Kind,
 };
-use crate::{
-    records::{RecordError, RecordStore},
-    shared::Shared,
-};
+use crate::{records::RecordStore, shared::Shared};
 use matrixai_proto::{
     bounded::{self, Described},
     v1::{Bundle, ListingManifest},
 };
-use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX, calendar::DAY_MS};
+use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX, calendar::DAY_MS, spec::DATASET_BYTES_MAX};
 use matrixai_state::ids::JobId;
 use matrixai_state::{
     State,
@@ -62,10 +59,14 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
             () = shared.stopping() => return,
         }
         let Ok(state) = shared.stale_view() else { continue };
-        shared.artifacts().disk.set_ledger_time(state.now_ms());
+        shared.artifacts().disk.objects.set_ledger_time(state.now_ms());
         // The state of a coordinator on standby lacks the newest jobs and volumes.
         if state.is_former() {
             continue;
+        }
+        let disk = Arc::clone(&shared.artifacts().disk);
+        if let Err(error) = blocking(move || disk.objects.finish_migration()).await {
+            tracing::warn!(%error, "could not finish the migration of the artifact store");
         }
         if let Err(error) = shared.artifacts().prune_transient(State::clone(&state)).await {
             tracing::warn!(%error, "could not delete the deltas of earlier training rounds");
@@ -79,13 +80,6 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         rounds += 1;
         let before_ms = state.now_ms().saturating_sub(kept_ms);
         let hourly = rounds.is_multiple_of(PASS_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
-        if hourly {
-            let ArtifactStore { audiences, disk, transient: passing, .. } =
-                shared.artifacts().clone();
-            let tidy =
-                move || audiences.prune(|hash| is_stored(&[&disk, &passing], hash).unwrap_or(true));
-            tokio::task::spawn_blocking(tidy).await.ok();
-        }
         if keep_days != 0 && hourly {
             if let Err(error) =
                 fetch_descriptions(shared.artifacts(), (&state, &records), before_ms).await
@@ -99,10 +93,15 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
                 let reader = records.reader(&state);
                 reader.check_complete_since(before_ms)?;
                 let inventory = Inventory::new(&state, before_ms).with_records(&reader);
-                let mut idle: BTreeSet<_> =
-                    old.iter().flat_map(|hash| quota.holders(hash)).collect();
+                let mut held = Vec::new();
+                for hash in old.iter() {
+                    held.extend(quota.holders(hash)?.into_iter().map(|holder| (holder, *hash)));
+                }
+                let mut idle: BTreeSet<_> = held.iter().map(|(holder, _)| *holder).collect();
                 inventory.exclude_live(&mut idle)?;
-                old.retain(|hash| quota.holders(hash).iter().all(|holder| idle.contains(holder)));
+                for (_, hash) in held.iter().filter(|(holder, _)| !idle.contains(holder)) {
+                    old.remove(hash);
+                }
                 exclude_named(&disk, &inventory, old)
             };
             match shared.artifacts().prune(before_ms, named).await {
@@ -150,27 +149,36 @@ pub(super) async fn fetch_descriptions(
 /// Removes everything that the kept jobs, listings, campaigns and disputes name from the deletion set.
 ///
 /// # Errors
-/// Fails if a record cannot be read, in which case nothing may be deleted.
+/// Fails if a record or a bundle cannot be read, in which case nothing may be deleted.
 pub(super) fn exclude_named(
     disk: &DiskStore,
     inventory: &Inventory<'_>,
     from: &mut BTreeSet<Hash>,
-) -> Result<(), RecordError> {
+) -> Result<(), ArtifactError> {
     let Inventory { state, before_ms, .. } = *inventory;
-    manifests(state, before_ms).iter().for_each(|manifest| exclude_listing(disk, manifest, from));
+    for manifest in manifests(state, before_ms) {
+        exclude_listing(disk, &manifest, from)?;
+    }
     exclude_programs(state, before_ms, from);
     exclude_evidence(state.disputes(), before_ms, from);
+    let mut excluded = Ok(());
     inventory.visit_kept(&mut |state, job| {
-        exclude_job(disk, state, job, from);
+        excluded = exclude_job(disk, state, job, from);
         exclude_evidence(state.disputes_in(job), before_ms, from);
-        while_any(from)
-    })
+        if excluded.is_ok() { while_any(from) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(excluded?)
 }
 
 /// Removes the artifacts that a job names from the deletion set.
-pub(super) fn exclude_job(disk: &DiskStore, state: &State, job: JobId, from: &mut BTreeSet<Hash>) {
+pub(super) fn exclude_job(
+    disk: &DiskStore,
+    state: &State,
+    job: JobId,
+    from: &mut BTreeSet<Hash>,
+) -> Result<(), DiskError> {
     if let Some(bundle) = state.custody(job).and_then(|of| of.bundle) {
-        exclude_bundle(disk, &bundle, from);
+        exclude_bundle(disk, &bundle, from)?;
     }
     if let Some(row) = state.array(job) {
         exclude_array_job(state, row, from);
@@ -178,20 +186,19 @@ pub(super) fn exclude_job(disk: &DiskStore, state: &State, job: JobId, from: &mu
     if let Some(row) = state.job(job) {
         exclude_training_job(state, row, from);
         if row.spec.language().is_some_and(|of| of.options.sharded) {
-            exclude_shards(disk, &row.spec.dataset, from);
+            let index = read_bytes(disk, &row.spec.dataset, DATASET_BYTES_MAX)?;
+            index.and_then(|index| exclude_shards(&index, from));
         }
     }
+    Ok(())
 }
 
 /// Removes the shards that a dataset's index lists (protocol.md §2.8) from the deletion set.
-fn exclude_shards(disk: &DiskStore, index: &Hash, from: &mut BTreeSet<Hash>) -> Option<()> {
+fn exclude_shards(index: &[u8], from: &mut BTreeSet<Hash>) -> Option<()> {
     // The library accepts headers whose parsing takes gigabytes.
-    let is_small = |length: &[u8; 8]| u64::from_le_bytes(*length) <= 1 << 20;
-    let ((file, _), mut bytes) = (disk.read(index).ok()??, Vec::new());
-    file.take(matrixai_protocol::spec::DATASET_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    bytes.first_chunk().filter(|length| is_small(length))?;
+    index.first_chunk().filter(|length| u64::from_le_bytes(**length) <= 1 << 20)?;
     let hashes =
-        safetensors::SafeTensors::deserialize(&bytes).ok()?.tensor("shard_hashes").ok()?.data();
+        safetensors::SafeTensors::deserialize(index).ok()?.tensor("shard_hashes").ok()?.data();
     for hash in hashes.as_chunks::<32>().0 {
         from.remove(hash);
     }
@@ -207,7 +214,7 @@ impl ArtifactStore {
         let remove = move || {
             state
                 .checked_own_rows()
-                .try_for_each(|hash| disk.remove_if_before(&hash, u64::MAX).map(drop))
+                .try_for_each(|hash| disk.objects.remove_if_before(&hash, u64::MAX).map(drop))
         };
         blocking(remove).await?;
         self.update_gauges();
@@ -222,26 +229,20 @@ impl ArtifactStore {
     async fn prune(
         &self,
         before_ms: u64,
-        named: impl FnOnce(&mut BTreeSet<Hash>) -> Result<(), RecordError> + Send + 'static,
+        named: impl FnOnce(&mut BTreeSet<Hash>) -> Result<(), ArtifactError> + Send + 'static,
     ) -> Result<u64, ArtifactError> {
-        let (disk, quota) = (Arc::clone(&self.disk), Arc::clone(&self.quota));
+        let disk = Arc::clone(&self.disk);
         let bytes = blocking(move || {
-            let mut old = disk.stored_before(before_ms)?;
+            // The parts of task checkpoints have their own garbage collection.
+            let mut old = disk.objects.stored_before(Kind::Others, before_ms)?;
             if !old.is_empty()
                 && let Err(error) = named(&mut old)
             {
-                tracing::warn!(%error, "could not read the records; skipping this artifact retention pass");
+                tracing::warn!(%error, "could not read a job's bundle or record; skipping this artifact retention pass");
                 return Ok(0);
             }
-            // The parts of task checkpoints are skipped here because they have their own garbage
-            // collection.
-            old.retain(|hash| matches!(checkpoints::origin(&disk, hash), Ok(None)));
             old.iter().try_fold(0, |bytes, hash| {
-                let removed = disk.remove_if_before(hash, before_ms)?;
-                if removed.is_some() {
-                    quota.removed(hash);
-                }
-                Ok(bytes + removed.unwrap_or(0))
+                Ok(bytes + disk.objects.remove_if_before(hash, before_ms)?.unwrap_or(0))
             })
         });
         let bytes = bytes.await?;
@@ -292,11 +293,16 @@ fn exclude_array_job(state: &State, row: &ArrayRow, from: &mut BTreeSet<Hash>) {
 }
 
 /// Removes a bundle and all the artifacts that it references from the deletion set.
-fn exclude_bundle(disk: &DiskStore, hash: &Hash, from: &mut BTreeSet<Hash>) {
+fn exclude_bundle(
+    disk: &DiskStore,
+    hash: &Hash,
+    from: &mut BTreeSet<Hash>,
+) -> Result<(), DiskError> {
     from.remove(hash);
-    for named in read_stored(disk, hash).iter().flat_map(Bundle::artifacts) {
+    for named in read_stored(disk, hash)?.iter().flat_map(Bundle::artifacts) {
         from.remove(named);
     }
+    Ok(())
 }
 
 /// Returns the manifests of the listings that were not withdrawn before `before_ms`, or that an open
@@ -313,21 +319,27 @@ fn manifests(state: &State, before_ms: u64) -> BTreeSet<Hash> {
 }
 
 /// Removes a listing's manifest and contents from the deletion set.
-fn exclude_listing(disk: &DiskStore, manifest: &Hash, from: &mut BTreeSet<Hash>) {
+fn exclude_listing(
+    disk: &DiskStore,
+    manifest: &Hash,
+    from: &mut BTreeSet<Hash>,
+) -> Result<(), DiskError> {
     from.remove(manifest);
-    for named in read_stored(disk, manifest).iter().flat_map(ListingManifest::artifacts) {
+    for named in read_stored(disk, manifest)?.iter().flat_map(ListingManifest::artifacts) {
         from.remove(named);
     }
+    Ok(())
 }
 
 /// Decodes a bundle or a manifest that this coordinator stores.
-fn read_stored<M: Described>(disk: &DiskStore, hash: &Hash) -> Option<M> {
-    bounded::decode(&read_bytes(disk, hash)?).ok()
+fn read_stored<M: Described>(disk: &DiskStore, hash: &Hash) -> Result<Option<M>, DiskError> {
+    Ok(read_bytes(disk, hash, BUNDLE_BYTES_MAX)?.and_then(|bytes| bounded::decode(&bytes).ok()))
 }
 
-fn read_bytes(disk: &DiskStore, hash: &Hash) -> Option<Vec<u8>> {
-    let ((file, _), mut bytes) = (disk.read(hash).ok()??, Vec::new());
-    file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok().map(|_| bytes)
+fn read_bytes(disk: &DiskStore, hash: &Hash, max: u64) -> Result<Option<Vec<u8>>, DiskError> {
+    let (Some((contents, _)), mut bytes) = (disk.read(hash)?, Vec::new()) else { return Ok(None) };
+    let read = contents.take(max).read_to_end(&mut bytes);
+    read.map(|_| Some(bytes)).map_err(DiskError::io("read", &disk.objects.path(hash)))
 }
 
 /// Removes the programs of recent or proposed benchmark (drilling) campaigns from the set of

@@ -4,7 +4,12 @@
 //! artifacts.
 
 use super::{
-    ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::Presence, try_acquire,
+    ArtifactError, ArtifactStore,
+    audiences::Audience,
+    blocking,
+    disk::Presence,
+    objects::{Claims, Kind},
+    try_acquire,
 };
 use futures::Stream;
 use matrixai_protocol::Hash;
@@ -35,10 +40,9 @@ impl ArtifactStore {
     {
         let _permit = try_acquire(&self.uploads, "uploads")?;
         let disk = Arc::clone(&self.transient);
-        let upload =
-            blocking(move || disk.touch(&hash).and_then(|()| disk.upload_temporary(hash, size)))
-                .await?;
-        self.write_upload(upload, chunks, &[audience]).await
+        let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
+        let claims = Claims { audiences: vec![audience], holders: Vec::new() };
+        self.write_upload(upload, chunks, claims).await
     }
 
     pub(super) async fn is_transient(&self, hash: Hash) -> Result<bool, ArtifactError> {
@@ -49,15 +53,16 @@ impl ArtifactStore {
     /// Deletes the transient artifacts that no training job needs any more.
     pub(super) async fn prune_transient(&self, state: State) -> Result<(), ArtifactError> {
         let disk = Arc::clone(&self.transient);
-        disk.set_ledger_time(state.now_ms());
-        if disk.bytes() == 0 {
-            return Ok(());
-        }
+        disk.objects.set_ledger_time(state.now_ms());
         blocking(move || {
             let before_ms = state.now_ms().saturating_sub(UNREFERENCED_AGE_MS);
-            let old = disk.stored_before(before_ms)?;
+            let mut old = disk.objects.stored_before(Kind::Others, before_ms)?;
+            old.extend(disk.objects.stored_before(Kind::CheckpointParts, before_ms)?);
+            if old.is_empty() {
+                return Ok(());
+            }
             old.difference(&needed(&state))
-                .try_for_each(|hash| disk.remove_if_before(hash, before_ms).map(drop))
+                .try_for_each(|hash| disk.objects.remove_if_before(hash, before_ms).map(drop))
         })
         .await
     }

@@ -1,7 +1,10 @@
-//! An upload of one artifact. The data is written and hashed as it arrives, and renamed into place
+//! An upload of one artifact. The data is written and hashed as it arrives, and stored
 //! only if it matches the artifact's hash.
 
-use super::disk::{DiskError, DiskStore, UploadRemains};
+use super::{
+    disk::{DiskError, DiskStore, UploadRemains},
+    objects::Claims,
+};
 use matrixai_proto::artifacts::ArtifactVerifier;
 use matrixai_protocol::Hash;
 use std::{
@@ -14,7 +17,7 @@ use std::{
 /// The read size for rehashing the existing part of a resumed upload, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
-/// An upload in progress. If it is dropped before [`Upload::commit_within`], the partial file is
+/// An upload in progress. If it is dropped before [`Upload::commit_for`], the partial file is
 /// kept if it is resumable and deleted otherwise.
 #[derive(Debug)]
 pub(crate) struct Upload {
@@ -78,19 +81,13 @@ impl Upload {
         Ok(())
     }
 
-    /// Verifies the hash, syncs the file and durably renames it into place. `around` is called
-    /// after verification and must call the closure that performs the rename.
+    /// Verifies the hash, and durably stores the artifact for these readers and holders. Without them,
+    /// the upload only restores the file of a known artifact.
     ///
     /// # Errors
     /// [`DiskError::Incomplete`] keeps the partial file, and [`DiskError::WrongHash`] deletes it.
     /// [`DiskError::Full`] and [`DiskError::Io`] report disk failures.
-    pub(super) fn commit_within(
-        mut self,
-        around: impl FnOnce(
-            &Hash,
-            &dyn Fn() -> Result<UploadRemains, DiskError>,
-        ) -> Result<UploadRemains, DiskError>,
-    ) -> Result<(), DiskError> {
+    pub(super) fn commit_for(mut self, claims: Option<&Claims>) -> Result<(), DiskError> {
         let Some(open) = self.open.as_ref() else {
             return Err(DiskError::Incomplete { received: 0, size: self.size });
         };
@@ -105,24 +102,23 @@ impl Upload {
                 got: hex::encode(got),
             });
         }
-        let stamped = self.disk.stamp(&open.file);
-        if let Err(error) = stamped.and_then(|()| open.file.sync_all()) {
+        let is_packed = claims.is_some() && self.disk.objects.packs(self.size);
+        if !is_packed && let Err(error) = open.file.sync_all() {
             // After a failed sync the file's contents are unknown, and a second sync would not
             // report the loss, so the file is discarded.
             let error = disk_error("sync", &self.path, &self.disk, self.size, error);
             self.finalise(UploadRemains::Nothing);
             return Err(error);
         }
-        let target = self.disk.path(&self.hash);
-        let remains = around(&self.hash, &|| self.disk.rename_into_place(&self.path, &target))?;
-        self.finalise(remains);
-        self.disk.sync_placed(&target)
+        let added = self.disk.objects.add((&self.hash, self.size), (&self.path, is_packed), claims);
+        self.finalise(UploadRemains::Nothing);
+        added
     }
 
     /// Commits the upload without recording an audience, which leaves the artifact public.
     #[cfg(test)]
     pub(crate) fn commit(self) -> Result<(), DiskError> {
-        self.commit_within(|_, place| place())
+        self.commit_for(Some(&Claims::default()))
     }
 
     /// Closes the file, deletes it if nothing is to remain, and releases the store's reservation.

@@ -18,7 +18,8 @@ use super::{
     restore_with,
 };
 use crate::{
-    artifacts::{AUDIENCES_FILE, USAGE_FILE},
+    artifacts::{AUDIENCES_FILE, USAGE_FILE, copy_catalog, disk::DiskError, update_catalog_copy},
+    bucket,
     data_dir::{self, DataDirError, PRIVATE, io_error},
     history, records,
 };
@@ -45,8 +46,9 @@ const NODE_KEY: &str = "node.key";
 #[derive(Debug)]
 pub struct Backup {
     copier: Copier,
-    /// The artifacts' access lists before the first artifact was copied.
-    audiences: Vec<u8>,
+    /// The artifacts' access lists before the first artifact was copied, if the store has the text files
+    /// of an earlier release instead of a catalog.
+    audiences: Option<Vec<u8>>,
     /// The manifest of the backup to which unchanged files are linked.
     earlier: Manifest,
 }
@@ -88,9 +90,16 @@ impl Backup {
         create_private(directory)?;
         let copier =
             Copier { earlier: earlier.map(Path::to_owned), ..Copier::new(data, directory) };
-        let backup = Self { copier, audiences: read_audiences(data)?, earlier: manifest };
-        copy_artifacts(&backup.copier)?;
-        Ok(backup)
+        let (source, target) = (data.join(ARTIFACTS), directory.join(ARTIFACTS));
+        fs::create_dir_all(&target).map_err(io_error("create directory", &target))?;
+        let has_catalog = copy_catalog(&source, &target).map_err(catalog_error(&source))?;
+        let audiences = (!has_catalog).then(|| read_audiences(data)).transpose()?;
+        copy_artifacts(&copier)?;
+        // Files that were added during a long copy may be deleted soon after the snapshot.
+        if has_catalog {
+            update_catalog_copy(&source, &target).map_err(catalog_error(&source))?;
+        }
+        Ok(Self { copier, audiences, earlier: manifest })
     }
 
     /// Returns the path at which the caller must save the snapshot.
@@ -106,23 +115,29 @@ impl Backup {
         let (summary, copier) = (inspect(&self.snapshot())?, &self.copier);
         let (data, directory) = (&copier.source, &copier.target);
         copy_artifacts(copier)?;
-        let audiences = with_additions(&self.audiences, &read_audiences(data)?)
-            .ok_or_else(|| unsuitable(data, "was reopened by a restart during the backup"))?;
-        let artifacts = directory.join(ARTIFACTS);
-        fs::create_dir_all(&artifacts).map_err(io_error("create directory", &artifacts))?;
-        data_dir::write(&artifacts.join(AUDIENCES_FILE), &audiences, PRIVATE)?;
-        copier.file(Path::new(ARTIFACTS).join(USAGE_FILE))?;
+        let (source, target) = (data.join(ARTIFACTS), directory.join(ARTIFACTS));
+        if let Some(before) = &self.audiences {
+            let audiences = with_additions(before, &read_audiences(data)?)
+                .ok_or_else(|| unsuitable(data, "was reopened by a restart during the backup"))?;
+            data_dir::write(&target.join(AUDIENCES_FILE), &audiences, PRIVATE)?;
+            copier.file(Path::new(ARTIFACTS).join(USAGE_FILE))?;
+        } else {
+            // A file that has moved to the bucket during the copy is now recorded as being there.
+            update_catalog_copy(&source, &target).map_err(catalog_error(&source))?;
+        }
 
         let deadline = Instant::now() + TILES_WAIT;
         while missing_tiles(data, &summary)? > 0 && Instant::now() < deadline {
             std::thread::sleep(TILES_POLL_INTERVAL);
         }
-        copier.directory(RECORDS)?;
+        // A file that moves to the bucket during the first pass has its stub in the second.
+        [RECORDS; 2].into_iter().try_for_each(|dir| copier.directory(dir))?;
         let (path, end) = (data.join(HISTORY), (summary.index, summary.movements));
         history::copy_index(&path, &directory.join(HISTORY), summary.cluster_id, end)
             .map_err(|reason| BackupError::Statements { path, reason })?;
         // Archive files move into packs, so a file that the first pass misses is in a pack of the second.
-        for is_pack in [false, true] {
+        // The third pass finds the stubs of packs that have moved to the bucket.
+        for is_pack in [false, true, false] {
             let mut files = copier.list(Path::new("segments"))?;
             files.retain(|file| file.extension().is_some_and(|of| of == "pack") == is_pack);
             files.iter().try_for_each(|file| copier.file(file))?;
@@ -203,7 +218,12 @@ fn copy_artifacts(copier: &Copier) -> Result<(), DataDirError> {
 }
 
 fn copy_identity(copier: &Copier) -> Result<(), DataDirError> {
-    copier.directory("certs").and_then(|()| copier.file("ports.json"))
+    copier.directory("certs")?;
+    ["ports.json", bucket::MARKER].into_iter().try_for_each(|name| copier.file(name))
+}
+
+fn catalog_error(store: &Path) -> impl FnOnce(DiskError) -> DataDirError {
+    move |error| io_error("copy the catalog of", store)(std::io::Error::other(error))
 }
 
 fn read_audiences(data: &Path) -> Result<Vec<u8>, DataDirError> {

@@ -109,7 +109,7 @@ impl Artifacts for ArtifactsService {
                 .map_err(refusal)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
-        let _reservation = self.reserve_quota(&from, sha256, header.size)?;
+        let _reservation = self.reserve_quota(&from, sha256, header.size).await?;
         self.charge_budget(&from, header.size.saturating_sub(header.offset))?;
         let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
@@ -146,8 +146,10 @@ impl Artifacts for ArtifactsService {
             read_access::check_artifact(&self.shared, claim.as_ref(), &sha256, status).await?;
         }
         let (size, chunks) = got.map_err(status)?;
-        let audiences =
-            if peer { self.shared.artifacts().audiences().for_peer(&sha256) } else { Vec::new() };
+        let audiences = match peer {
+            true => self.shared.artifacts().readers(sha256).await.map_err(status)?.for_peer(),
+            false => Vec::new(),
+        };
         // The first message carries the size, even if the artifact is empty.
         let head =
             stream::once(std::future::ready(Ok(GetReply { data: Vec::new(), size, audiences })));
@@ -171,12 +173,19 @@ impl Artifacts for ArtifactsService {
                 complete: true,
                 size,
                 received: 0,
-                audiences: self.shared.artifacts().audiences().for_peer(&sha256),
+                audiences: self
+                    .shared
+                    .artifacts()
+                    .readers(sha256)
+                    .await
+                    .map_err(status)?
+                    .for_peer(),
                 holders: self
                     .shared
                     .artifacts()
-                    .quota()
-                    .holders(&sha256)
+                    .holders(sha256)
+                    .await
+                    .map_err(status)?
                     .into_iter()
                     .take(HOLDERS_SENT_MAX)
                     .map(Holder::to_wire)
@@ -257,9 +266,10 @@ impl ArtifactsService {
                 space,
             });
         }
+        let readers = self.shared.artifacts().readers(*sha256).await.map_err(status)?;
         let state = self.shared.stale_view()?;
         let (opens, opened) = (state.readable_by(from.signer), Cell::new(None));
-        let reads = self.shared.artifacts().audiences().allows(sha256, |scope| {
+        let reads = readers.allows(|scope| {
             opened.set(Some(*scope).filter(&opens));
             opened.get().is_some()
         });
@@ -292,7 +302,7 @@ impl ArtifactsService {
     }
 
     /// Reserves quota for an upload, unless it counts against nobody.
-    fn reserve_quota(
+    async fn reserve_quota(
         &self,
         from: &Uploader,
         sha256: Hash,
@@ -304,7 +314,8 @@ impl ArtifactsService {
                 "storage_unpaid: account {account} owes money for its storage, and can store more within a minute of getting funds"
             )));
         }
-        self.shared.artifacts().quota().reserve(account, (&sha256, size), from.bytes_max).map(Some).map_err(|used| {
+        let reserved = self.shared.artifacts().reserve(account, (sha256, size), from.bytes_max);
+        reserved.await.map_err(status)?.map(Some).map_err(|used| {
 Status::permission_denied(format!(
 "storage_exceeded: account {account} stores {used} bytes, and {size} more would exceed \
                  its limit of {}. `matrixai storage list` shows what can be deleted, and the \
@@ -531,7 +542,7 @@ enum Allowance {
     Unlimited,
 }
 
-fn status(error: ArtifactError) -> Status {
+pub(super) fn status(error: ArtifactError) -> Status {
     let code = match &error {
         ArtifactError::Disk(disk) => match disk {
             DiskError::TooLarge { .. }
@@ -540,7 +551,8 @@ fn status(error: ArtifactError) -> Status {
             DiskError::Full { .. } => Code::ResourceExhausted,
             DiskError::Busy | DiskError::Incomplete { .. } => Code::Aborted,
             DiskError::WrongOffset { .. } => Code::OutOfRange,
-            DiskError::Io { .. } => Code::Internal,
+            DiskError::Bucket(_) => Code::Unavailable,
+            DiskError::Io { .. } | DiskError::Catalog { .. } => Code::Internal,
         },
         ArtifactError::Protocol(_) => Code::InvalidArgument,
         ArtifactError::Interrupted(_) => Code::Aborted,

@@ -2,7 +2,7 @@
 
 use super::convert;
 use crate::{
-    artifacts::ArtifactError,
+    artifacts::{ArtifactError, audiences::Readers},
     ingress,
     records::{Lookup, Reader},
     shared::Shared,
@@ -19,7 +19,7 @@ use matrixai_state::{
 };
 use matrixai_transport::Caller;
 use prost::Message as _;
-use std::{cell::RefCell, sync::Arc};
+use std::sync::Arc;
 use tonic::Status;
 
 /// Whether a request comes from another coordinator, which may read everything because it stores
@@ -31,11 +31,15 @@ pub(super) fn is_peer(shared: &Shared, claim: Option<&Envelope>, caller: Option<
 
 /// Whether the claim's signer may read an artifact, judging only by this coordinator's local
 /// knowledge.
-fn may_read_locally(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
-    shared.artifacts().audiences().allows(hash, |_| false)
+fn may_read_locally(
+    shared: &Shared,
+    claim: Option<&Envelope>,
+    (hash, readers): (&Hash, &Readers),
+) -> bool {
+    readers.allows(|_| false)
         || shared
             .stale_view()
-            .is_ok_and(|state| may_read(shared, &state, claim, hash).unwrap_or(false))
+            .is_ok_and(|state| may_read(&state, claim, (hash, readers)).unwrap_or(false))
 }
 
 /// Whether a known account or machine has signed a read claim for this artifact, regardless of its
@@ -54,23 +58,26 @@ pub(super) async fn check_artifact(
     hash: &Hash,
     status: fn(ArtifactError) -> Status,
 ) -> Result<(), Status> {
-    if may_read_locally(shared, claim, hash) {
+    let readers = shared.artifacts().readers(*hash).await.map_err(status)?;
+    if may_read_locally(shared, claim, (hash, &readers)) {
         return Ok(());
     }
     shared.artifacts().sync_audiences(*hash).await.map_err(status)?;
+    let readers = shared.artifacts().readers(*hash).await.map_err(status)?;
     // The view is linearizable because a very recent lease or reader may be missing from the local
     // state.
-    let state = with_retired_jobs(shared, shared.view().await?, claim, hash).await?;
-    if may_read(shared, &state, claim, hash)? { Ok(()) } else { Err(private()) }
+    let state = with_retired_jobs(shared, shared.view().await?, claim, &readers).await?;
+    if may_read(&state, claim, (hash, &readers))? { Ok(()) } else { Err(private()) }
 }
 
 /// Works like [`may_read_locally`], and also consults this coordinator's records.
 pub(super) async fn may_read_now(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
+    let Ok(readers) = shared.artifacts().readers(*hash).await else { return false };
     let with_records = async || {
-        let state = with_retired_jobs(shared, shared.stale_view()?, claim, hash).await?;
-        may_read(shared, &state, claim, hash)
+        let state = with_retired_jobs(shared, shared.stale_view()?, claim, &readers).await?;
+        may_read(&state, claim, (hash, &readers))
     };
-    may_read_locally(shared, claim, hash) || with_records().await.unwrap_or(false)
+    may_read_locally(shared, claim, (hash, &readers)) || with_records().await.unwrap_or(false)
 }
 
 /// Adds the retired jobs that decide who reads an artifact to a view: the job that the claim names, and the
@@ -79,16 +86,13 @@ async fn with_retired_jobs(
     shared: &Shared,
     view: Arc<State>,
     claim: Option<&Envelope>,
-    hash: &Hash,
+    readers: &Readers,
 ) -> Result<Arc<State>, Status> {
-    let withheld = RefCell::new(Vec::new());
-    shared.artifacts().audiences().allows(hash, |scope| {
-        let is_unknown =
-            scope.contents == Contents::Withheld && view.effective_scope(scope).is_none();
-        withheld.borrow_mut().extend(is_unknown.then(|| Lookup::of_vault(scope.vault)));
-        false
-    });
-    let withheld = withheld.into_inner();
+    let is_unknown = |scope: &&AccessScope| {
+        scope.contents == Contents::Withheld && view.effective_scope(scope).is_none()
+    };
+    let withheld = readers.scopes().iter().filter(is_unknown);
+    let withheld: Vec<_> = withheld.map(|scope| Lookup::of_vault(scope.vault)).collect();
     let claimed = claim.and_then(claimed_job).filter(|job| !view.is_resident(*job));
     if claim.is_none() || view.records_end() == 0 || claimed.is_none() && withheld.is_empty() {
         return Ok(view);
@@ -148,22 +152,15 @@ pub(super) fn check_account(
 }
 
 fn may_read(
-    shared: &Shared,
     state: &State,
     claim: Option<&Envelope>,
-    hash: &Hash,
+    (hash, readers): (&Hash, &Readers),
 ) -> Result<bool, Status> {
     if let Some(made) = claim.and_then(|claim| output_scope_of_claimed_job(state, claim)) {
-        return Ok(shared
-            .artifacts()
-            .audiences()
-            .allows(hash, |scope| made.is_some() && state.effective_scope(scope) == made));
+        return Ok(readers.allows(|scope| made.is_some() && state.effective_scope(scope) == made));
     }
     let opens = signer(state, claim, hash)?.map(|(signer, job)| state.readable_for(signer, job));
-    Ok(shared
-        .artifacts()
-        .audiences()
-        .allows(hash, |scope| opens.as_ref().is_some_and(|opens| opens(scope))))
+    Ok(readers.allows(|scope| opens.as_ref().is_some_and(|opens| opens(scope))))
 }
 
 /// If an account's claim names a job, returns the access scope of that job's outputs, provided that

@@ -1,7 +1,7 @@
 //! The `Storage` service, which describes an account's stored data.
 
-use super::{convert, read_access};
-use crate::{records::Reader, shared::Shared};
+use super::{artifacts, convert, read_access};
+use crate::{artifacts::ArtifactStore, records::Reader, shared::Shared};
 use matrixai_proto::v1::{self, storage_server::Storage};
 use matrixai_state::ids::{AccountId, JobId};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Storage for StorageService {
         let overdue = state.storage_bill(account).filter(|bill| bill.overdue_ms.is_some());
         let (next_price_ms, next_price) = state.next_storage_price().unwrap_or_default();
         let mut reply = v1::GetStorageReply {
-            bytes: self.shared.artifacts().quota().usage(account),
+            bytes: self.shared.artifacts().usage_of(account).await.map_err(artifacts::status)?,
             quota_bytes: state.limits_of(account).storage_bytes,
             price: state.storage_price().to_string(),
             next_price: next_price.to_string(),
@@ -42,9 +42,10 @@ impl Storage for StorageService {
         if !request.totals_only {
             let (permit, shared) =
                 (Arc::clone(&self.listing).acquire_owned().await, self.shared.clone());
+            let sizes = shared.artifacts().sizes(account).await.map_err(artifacts::status)?;
             let list = move |reader: &Reader<'_>| {
                 let (_permit, keep_days) = (permit, shared.config().artifacts.keep_days);
-                Ok(shared.artifacts().items(reader, account, keep_days)?)
+                Ok(ArtifactStore::items(reader, (account, sizes), keep_days)?)
             };
             reply.items = self.shared.read_records(state, list).await?;
             reply.item_count = reply.items.len() as u64;

@@ -264,6 +264,9 @@ impl RecordStore {
 
     /// Reads the indexed tiles of one file, which marks the damaged ones for repair.
     fn scrub(&self, file: u64) {
+        if self.files.is_remote(file) {
+            return;
+        }
         self.files.forget(file);
         let indexed = self.index.current();
         let tiles =

@@ -12,7 +12,7 @@
 //! Before compression, each record is preceded by its length (u32 LE).
 
 use super::{error::RecordError, ranges::Ranges};
-use crate::files::{Files, FilesError, OsFiles};
+use crate::files::{Files, FilesError, OsFiles, stub_of};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_state::records::{Peaks, TILE_BYTES_MAX, TILE_RECORDS, Tile};
 use std::{
@@ -175,6 +175,11 @@ impl TileFiles {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner).remove(&file);
     }
 
+    /// Whether the operator's bucket holds a file.
+    pub(super) fn is_remote(&self, file: u64) -> bool {
+        self.files.is_remote(&self.path(file))
+    }
+
     fn with_table<T>(
         &self,
         file: u64,
@@ -235,13 +240,16 @@ impl TileFiles {
     }
 }
 
-/// Returns how many of the first `tiles` tiles have no frame in a directory.
+/// Returns how many of the first `tiles` tiles have no frame in a directory. A file in the bucket counts as complete.
 ///
 /// # Errors
 /// Fails if a file cannot be read.
 pub(crate) fn missing_tiles(dir: &Path, tiles: u64) -> Result<u64, RecordError> {
     let (files, mut present) = (TileFiles::new(dir, Arc::new(OsFiles)), Ranges::default());
     for file in 0..tiles.div_ceil(FILE_TILES) {
+        if stub_of(&files.path(file)).exists() && !files.path(file).exists() {
+            present.insert(file * FILE_TILES..(file + 1) * FILE_TILES);
+        }
         let frames = (file * FILE_TILES..).zip(files.scan(file)?.frames);
         frames.filter(|(_, (_, size))| *size > 0).for_each(|(at, _)| present.insert(at..at + 1));
     }

@@ -1,6 +1,7 @@
 //! Starts the components that a cluster member needs: its state, its log, and everything that
 //! depends on them.
 
+use super::offloading;
 use crate::{
     actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
     archive::{Archive, ArchiveHead, archiver::Archiver, fetch::ArchiveFetcher},
@@ -44,7 +45,7 @@ pub(super) fn start_member(
     let state = State::genesis(genesis).map_err(|error| error.to_string())?;
     let node = own_node_id(shared, &state)?;
     if shared.data_dir().is_stopped().map_err(|error| error.to_string())? {
-        return Err("this coordinator has reported for a recovery, and runs again only after `matrixai cluster recover` has finished with all reports".to_owned());
+        return Err("this coordinator has reported for a recovery, and runs again only after `matrixai cluster recover` has finished with all reports. If `matrixai cluster snapshot convert` was interrupted instead, repeat that command".to_owned());
     }
     let genesis_config = state.genesis_config().clone();
     let cluster_id = *state.cluster_id();
@@ -102,10 +103,11 @@ pub(super) fn start_member(
         .map_err(|error| error.to_string())?;
     shared.events().skip_to(start.index);
     let (dir, history) = (shared.data_dir().records(), sha256(&[&cluster_id, &era]));
-    let records = RecordStore::open(&dir, Arc::new(OsFiles), history, shared.metrics().clone())
+    let files = offloading::start(shared)?;
+    let records = RecordStore::open(&dir, Arc::clone(&files), history, shared.metrics().clone())
         .map_err(|error| error.to_string())?;
 
-    let archive = Archive::open(Arc::new(OsFiles), &shared.data_dir().segments(), cluster_id);
+    let archive = Archive::open(files, &shared.data_dir().segments(), cluster_id);
     let mut archive = archive.map_err(|error| error.to_string())?;
     if let Some(boundary) = shared.data_dir().restored().map_err(|error| error.to_string())? {
         // A restored cluster has no entries before this boundary. If the archive is already beyond
@@ -176,6 +178,7 @@ pub(super) fn start_member(
     };
     tokio::spawn(fetcher.run(shared.clone()));
     tokio::spawn(repair::run(shared.clone(), records.clone()));
+    tokio::spawn(crate::history::repair::run(shared.clone()));
     tokio::spawn(findings::run::<Comparison>(shared.clone()));
     tokio::spawn(findings::run::<Hearing>(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));

@@ -77,6 +77,10 @@ pub(crate) struct Metrics {
     pub(crate) artifacts_bytes: IntGauge,
     /// The size limit of this coordinator's artifact store.
     pub(crate) artifacts_bytes_max: IntGauge,
+    /// The total size of the artifacts in the operator's bucket.
+    pub(crate) bucket_bytes: IntGauge,
+    /// Whether the last attempt to use the bucket has failed, by the kind of work.
+    pub(crate) bucket_failing: IntGaugeVec,
     /// The number of missing artifacts fetched from a peer.
     pub(crate) artifacts_fetched: IntCounter,
     refusals: IntCounterVec,
@@ -194,6 +198,22 @@ impl Metrics {
                 r,
                 "matrixai_artifacts_bytes_max",
                 "Size limit of this coordinator's artifact store",
+            ),
+            bucket_bytes: gauge(
+                r,
+                "matrixai_bucket_bytes",
+                "Total size of this coordinator's artifacts in the operator's bucket",
+            ),
+            bucket_failing: registered(
+                r,
+                IntGaugeVec::new(
+                    Opts::new(
+                        "matrixai_bucket_failing",
+                        "Whether the last attempt to use the operator's bucket has failed, by kind \
+                         of work",
+                    ),
+                    &["work"],
+                ),
             ),
             artifacts_fetched: counter(
                 r,

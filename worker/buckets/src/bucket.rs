@@ -6,7 +6,7 @@ use crate::{
     location::{S3Location, is_plain_key},
     session::Session,
     settings::AwsSettings,
-    transport::{Attempt, Pinned, Transport, UploadBody, plain_etag, retrying},
+    transport::{Attempt, Pinned, Transport, UploadBody, plain_etag, retrying, retrying_up_to},
     xml,
 };
 use jiff::Timestamp;
@@ -88,6 +88,13 @@ impl Bucket {
         let uri: Uri = inner.base_url().as_str().parse().map_err(|_| invalid())?;
         let transport = Transport::for_user(&uri, settings.ca_bundle.as_deref())?;
         Ok(Self { inner, settings: settings.clone(), transport })
+    }
+
+    /// Makes a request fail after this many repetitions, for a caller that has other sources.
+    #[must_use]
+    pub const fn with_retries(mut self, retries_max: u32) -> Self {
+        self.transport.retries_max = retries_max;
+        self
     }
 
     /// Returns the settings with which the bucket was opened.
@@ -302,6 +309,19 @@ impl Bucket {
         response.map(drop)
     }
 
+    /// Deletes an object, which may be missing.
+    ///
+    /// # Errors
+    /// Fails if the bucket refuses the request or cannot be reached.
+    pub fn delete(&self, key: &str) -> Result<()> {
+        match self.request(key, Method::DELETE, None, |credentials| {
+            self.url(self.inner.delete_object(credentials, key))
+        }) {
+            Err(BucketError::Refused(404, _)) => Ok(()),
+            response => response.map(drop),
+        }
+    }
+
     /// Checks that the bucket exists and knows the credentials. These need not allow a listing.
     ///
     /// # Errors
@@ -329,7 +349,7 @@ impl Bucket {
     ) -> Result<Response<String>> {
         let name = self.name(key);
         self.authorised(|credentials| {
-            retrying(&|| true, || {
+            retrying_up_to(self.transport.retries_max, &|| true, || {
                 let url = url(credentials);
                 let target = (method.clone(), url.as_str());
                 let Some((contents, range)) = &body else {

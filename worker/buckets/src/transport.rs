@@ -38,6 +38,8 @@ pub struct Transport {
     pub(crate) agent: Agent,
     /// Whether the URLs are those of a job. An error then has another remedy than for a user's own.
     serves_job: bool,
+    /// The number of times that a failed request is repeated.
+    pub(crate) retries_max: u32,
 }
 
 /// The contents of an object to upload.
@@ -123,7 +125,7 @@ impl Transport {
     #[must_use]
     pub fn guarded(open: &[Network], endpoints: &[String]) -> Self {
         let exempt = endpoints.iter().filter_map(|of| parse_endpoint(of)).collect();
-        Self { agent: guarded_agent(open, exempt), serves_job: true }
+        Self { agent: guarded_agent(open, exempt), serves_job: true, retries_max: RETRIES_MAX }
     }
 
     /// Returns a client for a user's own requests to the host of `url`. The certificate authorities
@@ -144,12 +146,16 @@ impl Transport {
             None => user_agent(url),
         };
         let agent = agent.map_err(|error| BucketError::Invalid(error.to_string()))?;
-        Ok(Self { agent, serves_job: false })
+        Ok(Self { agent, serves_job: false, retries_max: RETRIES_MAX })
     }
 
     /// Returns a client for a link-local service of this host, which a proxy could not reach.
     pub(crate) fn direct(url: &Uri) -> Self {
-        Self { agent: guarded_agent(&[], vec![endpoint(url)]), serves_job: false }
+        Self {
+            agent: guarded_agent(&[], vec![endpoint(url)]),
+            serves_job: false,
+            retries_max: RETRIES_MAX,
+        }
     }
 
     /// Makes a HEAD request, and returns a header of the response, whatever its status.
@@ -228,7 +234,7 @@ impl Transport {
             ];
         while !range.is_empty() {
             let start = range.start;
-            retrying(proceed, || {
+            retrying_up_to(self.retries_max, proceed, || {
                 let mut reader = self
                     .open(object, &url().map_err(Attempt::Final)?, &range)?
                     .into_body()
@@ -295,6 +301,14 @@ impl Transport {
 /// Repeats an attempt with exponential backoff while it fails transiently.
 pub(crate) fn retrying<T>(
     proceed: Proceed<'_>,
+    attempt: impl FnMut() -> std::result::Result<T, Attempt>,
+) -> Result<T> {
+    retrying_up_to(RETRIES_MAX, proceed, attempt)
+}
+
+pub(crate) fn retrying_up_to<T>(
+    retries_max: u32,
+    proceed: Proceed<'_>,
     mut attempt: impl FnMut() -> std::result::Result<T, Attempt>,
 ) -> Result<T> {
     let mut retries = 0;
@@ -302,7 +316,7 @@ pub(crate) fn retrying<T>(
         match attempt() {
             Ok(value) => return Ok(value),
             Err(Attempt::Final(error)) => return Err(error),
-            Err(Attempt::Transient(reason, _)) if retries == RETRIES_MAX || !proceed() => {
+            Err(Attempt::Transient(reason, _)) if retries == retries_max || !proceed() => {
                 return Err(BucketError::Unreachable(reason));
             }
             Err(Attempt::Transient(_, wait)) => {

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 const CAPACITY: u64 = 1_000;
 
 fn opened(dir: &TempDir) -> Arc<DiskStore> {
-    DiskStore::open(dir.path(), CAPACITY).unwrap()
+    DiskStore::local(dir.path(), CAPACITY).unwrap()
 }
 
 fn hash(bytes: &[u8]) -> Hash {
@@ -160,6 +160,6 @@ fn an_empty_artifact_can_be_stored() {
     let disk = opened(&dir);
     stored(&disk, b"").unwrap();
     assert_eq!(disk.presence(&hash(b"")).unwrap(), Presence::Complete(0));
-    disk.discard(&hash(b"")).unwrap();
+    disk.objects.discard(&hash(b"")).unwrap();
     assert_eq!(disk.presence(&hash(b"")).unwrap(), Presence::Partial(0));
 }

@@ -1,7 +1,12 @@
 //! Tests of artifact retention.
 
 use super::*;
-use crate::{grpc::convert::tests as rows, links::Links};
+use crate::{
+    artifacts::{objects::Claims, quota::Holder, tests::put_at},
+    grpc::convert::tests as rows,
+    links::Links,
+    records::RecordError,
+};
 use matrixai_proto::{
     envelope::Signer,
     v1::{
@@ -13,7 +18,6 @@ use matrixai_protocol::{drilling::Workload, sha256};
 use matrixai_state::{ids::AccountId, jobs::Made};
 use matrixai_transport::Dialer;
 use prost::Message as _;
-use std::{fs::File, time::SystemTime};
 
 const BEFORE_MS: u64 = 70 * DAY_MS;
 
@@ -21,38 +25,24 @@ const BEFORE_MS: u64 = 70 * DAY_MS;
 async fn unreferenced_old_artifacts_are_deleted_and_their_quota_is_released() {
     let dir = tempfile::tempdir().unwrap();
     let links = Links::new(Signer::from_seed([1; 32]).unwrap(), Dialer::default());
-    let artifacts = ArtifactStore::open(dir.path(), 1_000, links, Arc::default()).unwrap();
+    let artifacts = ArtifactStore::open(dir.path(), (1_000, None), links, Arc::default()).unwrap();
     let held = |bytes: &[u8]| {
         matches!(artifacts.disk.presence(&sha256(&[bytes])), Ok(Presence::Complete(_)))
     };
     let alice = AccountId([1; 20]);
     for bytes in [b"old".as_slice(), b"named", b"stored again"] {
-        let mut upload = artifacts.disk.upload(sha256(&[bytes]), bytes.len() as u64, 0).unwrap();
-        upload.write(bytes).unwrap();
-        upload.commit().unwrap();
-        artifacts
-            .quota
-            .hold(
-                sha256(&[bytes]),
-                bytes.len() as u64,
-                &[super::super::quota::Holder::loose(alice)],
-                false,
-            )
-            .unwrap();
-        let file =
-            File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
-        file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(BEFORE_MS - 1)).unwrap();
+        put_at(&artifacts.disk, bytes, Holder::loose(alice), BEFORE_MS - 1);
     }
-    artifacts.disk.touch(&sha256(&[b"stored again"])).unwrap();
+    assert!(artifacts.disk.objects.renew(&sha256(&[b"stored again"]), &Claims::default()).unwrap());
 
     let named = |old: &mut BTreeSet<Hash>| {
         assert!(old.remove(&sha256(&[b"named"])));
         Ok(())
     };
-    assert_eq!(artifacts.prune(BEFORE_MS, |_| Err(RecordError::Fetching)).await.unwrap(), 0);
+    assert_eq!(artifacts.prune(BEFORE_MS, |_| Err(RecordError::Fetching.into())).await.unwrap(), 0);
     assert_eq!(artifacts.prune(BEFORE_MS, named).await.unwrap(), 3);
     assert!(!held(b"old") && held(b"named") && held(b"stored again"));
-    assert_eq!(artifacts.quota().usage(alice), 17, "bytes of the two that are left");
+    assert_eq!(artifacts.quota.usage(alice).unwrap(), 17, "bytes of the two that are left");
     assert_eq!(artifacts.prune(BEFORE_MS, |_| Ok(())).await.unwrap(), 5);
     assert_eq!(artifacts.usage().0, 12);
 }
@@ -60,7 +50,7 @@ async fn unreferenced_old_artifacts_are_deleted_and_their_quota_is_released() {
 #[test]
 fn a_job_that_waits_or_is_repeated_keeps_its_bundle_and_all_parts() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = DiskStore::open(dir.path(), 1_000).unwrap();
+    let disk = DiskStore::local(dir.path(), 1_000).unwrap();
     for (held, every) in [(true, ""), (false, "0 3 * * *")] {
         let parts = |name: u8| vec![v1::PackPart { sha256: vec![name; 32], bytes: 1 }];
         let layers = vec![v1::ImageLayer { parts: parts(2), ..v1::ImageLayer::default() }];
@@ -102,7 +92,7 @@ fn a_job_that_waits_or_is_repeated_keeps_its_bundle_and_all_parts() {
 #[test]
 fn a_listing_keeps_its_contents_until_a_period_after_its_withdrawal() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = DiskStore::open(dir.path(), 1_000).unwrap();
+    let disk = DiskStore::local(dir.path(), 1_000).unwrap();
     let file = |name| v1::ModelFile { sha256: vec![name; 32], ..Default::default() };
     let model = v1::InferenceModel {
         weights: Some(v1::BaseModel { hub: None, files: vec![file(1)] }),
@@ -135,7 +125,7 @@ fn a_listing_keeps_its_contents_until_a_period_after_its_withdrawal() {
     let deleted = |applied: usize, before_ms| {
         let mut old: BTreeSet<Hash> = (1..=5).map(|name| [name; 32]).chain([hash]).collect();
         for manifest in manifests(&rows::state(commands[..applied].to_vec()), before_ms) {
-            exclude_listing(&disk, &manifest, &mut old);
+            exclude_listing(&disk, &manifest, &mut old).unwrap();
         }
         old.len()
     };
@@ -168,7 +158,7 @@ fn a_campaign_keeps_its_program() {
 #[test]
 fn the_index_of_a_sharded_data_set_names_its_shards() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = DiskStore::open(dir.path(), 1_000).unwrap();
+    let disk = DiskStore::local(dir.path(), 1_000).unwrap();
     let hashes = safetensors::tensor::TensorView::new(
         safetensors::Dtype::U8,
         vec![2, 32],
@@ -180,7 +170,8 @@ fn the_index_of_a_sharded_data_set_names_its_shards() {
     upload.write(&index).unwrap();
     upload.commit().unwrap();
     let mut old = BTreeSet::from([[1; 32], [2; 32], [3; 32]]);
-    exclude_shards(&disk, &sha256(&[&index]), &mut old).unwrap();
+    let stored = read_bytes(&disk, &sha256(&[&index]), DATASET_BYTES_MAX).unwrap().unwrap();
+    exclude_shards(&stored, &mut old).unwrap();
     assert_eq!(old, BTreeSet::from([[3; 32]]));
 }
 
