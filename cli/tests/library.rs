@@ -53,6 +53,7 @@ fn the_library_submits_follows_and_reads_an_array_job() {
 fn the_guide_quotes_its_code_from_the_examples() {
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let examples = unindented(concat!(
+        include_str!("../client/examples/failed_jobs.rs"),
         include_str!("../client/examples/run_array.rs"),
         include_str!("../client/examples/verify_proof.rs")
     ));

@@ -82,7 +82,7 @@ fn every_command_works_for_a_retired_job_after_a_crash() {
     let job = retired_job(&mut cluster, &me);
     let shown = me.json("job show", &job);
     let offer = me.json("offer make --price 1", &cluster.workers[0].text("machine"));
-    let offer = offer["offer"].as_str().unwrap().to_owned();
+    let offer = offer["id"].as_str().unwrap().to_owned();
     me.stdout_of("offer withdraw", &offer);
     cluster.run(&["cluster", "snapshot", "save", "saved", "--key=operator.key"]);
     fill_tiles(&cluster);
@@ -215,6 +215,6 @@ fn unfunded_accounts_share_a_budget_that_funded_ones_do_not_need() {
 
     rich.stdout_of("run --no-folder --detach --held --name last -- true", "");
     cluster.run(&["admin", "budgets", "--daily-log", "1KiB", "--key=operator.key"]);
-    assert!(submit(&rich).stderr.contains("log_budget"));
+    until("the lower budget applies", || submit(&rich).stderr.contains("log_budget"));
     rich.stdout_of("job cancel last", "");
 }

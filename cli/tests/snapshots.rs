@@ -145,12 +145,11 @@ fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
         }
         others.iter().all(|place| cluster.status(*place)["log_first"].as_u64() > Some(known + 1))
     });
-    assert!(
-        folders
-            .iter()
-            .flat_map(|folder| files(folder, "snapshot"))
-            .all(|(_, bytes)| bytes > 2 * CHUNK_BYTES)
-    );
+    // The newest snapshot is the one that is sent, and its name sorts last.
+    for folder in &folders {
+        let (_, bytes) = files(folder, "snapshot").into_iter().max().unwrap();
+        assert!(bytes > 2 * CHUNK_BYTES);
+    }
 
     width.set(true);
     cluster.coordinators[away].restart();

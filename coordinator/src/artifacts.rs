@@ -33,6 +33,7 @@ mod tests;
 mod transient;
 mod upload;
 
+pub(crate) use catalog::CATALOG_FILE;
 pub(crate) use catalog_copy::{copy_catalog, update_catalog_copy};
 use chunks::{IDLE_TIMEOUT, drain, next, verify_possession};
 pub(crate) use error::ArtifactError;
@@ -147,15 +148,6 @@ impl ArtifactStore {
         };
         artifacts.update_gauges();
         Ok(artifacts)
-    }
-
-    /// Returns how much of an artifact this coordinator holds locally.
-    ///
-    /// # Errors
-    /// Returns [`ArtifactError::Disk`] if the disk fails.
-    pub(crate) async fn stat(&self, hash: Hash) -> Result<Presence, ArtifactError> {
-        let disk = Arc::clone(&self.disk);
-        blocking(move || disk.presence(&hash)).await
     }
 
     /// Receives an upload starting at `offset`, waits until a quorum has it on disk, and returns

@@ -4,7 +4,7 @@
 //! Each coordinator has its own prefix, because each deletes independently. Below it, an object's key is the
 //! path of its file in the data directory.
 
-use matrixai_buckets::{AwsSettings, Bucket, BucketError, S3Location, UploadBody};
+use matrixai_buckets::{AwsSettings, Bucket, BucketError, ListedObject, S3Location, UploadBody};
 use matrixai_files::{ORDINARY, Survives};
 use std::{
     fs::File,
@@ -63,10 +63,27 @@ impl OperatorBucket {
         bytes: u64,
         sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<bool, BucketError> {
-        self.request(|bucket| match bucket.find(&self.key(name))?.filter(|of| of.bytes >= bytes) {
+        self.request(|bucket| match self.find(bucket, name, bytes)? {
             Some(object) => bucket.read(&object, 0..bytes, sink).map(|()| true),
-            None => self.check_marker(bucket).map(|()| false),
+            None => Ok(false),
         })
+    }
+
+    /// Whether the bucket has an object of at least this size.
+    pub(crate) fn has(&self, name: &str, bytes: u64) -> Result<bool, BucketError> {
+        self.request(|bucket| Ok(self.find(bucket, name, bytes)?.is_some()))
+    }
+
+    fn find(
+        &self,
+        bucket: &Bucket,
+        name: &str,
+        bytes: u64,
+    ) -> Result<Option<ListedObject>, BucketError> {
+        match bucket.find(&self.key(name))?.filter(|object| object.bytes >= bytes) {
+            None => self.check_marker(bucket).map(|()| None),
+            found => Ok(found),
+        }
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<(), BucketError> {

@@ -1,7 +1,7 @@
 //! A file system that moves the sealed files of records and of the archive to the operator's bucket, and
 //! downloads one again when it is used.
 //!
-//! A stub with the file's length and SHA-256 is written after the upload, and only then may the file be
+//! A stub with the file's length, SHA-256 and key is written after the upload, and only then may the file be
 //! removed. A change to the file removes its stub first.
 
 use crate::{
@@ -28,6 +28,8 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct BucketFiles {
     data: PathBuf,
+    /// The start of the keys of new objects. A restored cluster uses the names of its files again.
+    era_prefix: String,
     bucket: Arc<OperatorBucket>,
     /// Every use of a sealed file holds this lock for reading, and its removal holds it for writing.
     presence: RwLock<()>,
@@ -35,12 +37,14 @@ pub(crate) struct BucketFiles {
     appending: Arc<()>,
     /// The downloaded files, oldest first. The lock is held during a download.
     cached: Mutex<VecDeque<PathBuf>>,
-    /// The keys of the objects whose files have been removed.
-    garbage: Mutex<Vec<String>>,
+    /// The files that have been removed, with the keys of their objects.
+    garbage: Mutex<Vec<(PathBuf, String)>>,
 }
 
 /// The length and the hash of a file.
-type Stub = (u64, Hash);
+type Summary = (u64, Hash);
+/// The summary of a file, and the key of its object.
+type Stub = (Summary, String);
 
 #[derive(Debug)]
 struct Appender {
@@ -59,8 +63,11 @@ impl AppendFile for Appender {
 }
 
 impl BucketFiles {
-    pub(crate) fn new(data: &Path, bucket: Arc<OperatorBucket>) -> Self {
+    pub(crate) fn new(data: &Path, era: &[u8], bucket: Arc<OperatorBucket>) -> Self {
         Self {
+            era_prefix: era
+                .get(..8)
+                .map_or_else(String::new, |id| format!("era-{}/", hex::encode(id))),
             data: data.to_owned(),
             bucket,
             presence: RwLock::default(),
@@ -77,14 +84,6 @@ impl BucketFiles {
         age: Duration,
         proceed: impl Fn() -> bool,
     ) -> Result<(), FilesError> {
-        let garbage = lock(&self.garbage).clone();
-        for key in garbage {
-            let path = self.data.join(&key);
-            if !stub_of(&path).exists() {
-                self.bucket.delete(&key).map_err(failed("delete", &path))?;
-            }
-            lock(&self.garbage).retain(|other| *other != key);
-        }
         for (dir, extension, kept) in SEALED {
             let names = self.list(&self.data.join(dir))?;
             let paths = names.iter().map(|name| self.data.join(dir).join(name));
@@ -99,29 +98,40 @@ impl BucketFiles {
                 }
             }
         }
+        let garbage = lock(&self.garbage).clone();
+        for (path, key) in garbage {
+            if !stub_of(&path).exists() {
+                self.bucket.delete(&key).map_err(failed("delete", &path))?;
+            }
+            lock(&self.garbage).retain(|(other, _)| *other != path);
+        }
         Ok(())
     }
 
     fn move_to_bucket(&self, path: &Path, before: (u64, SystemTime)) -> Result<(), FilesError> {
-        let (Some(key), stub) = (self.key(path), summary(path)?) else { return Ok(()) };
-        if read_stub(path)? != Some(stub) {
+        let (Some(key), summary) = (self.key(path), summary(path)?) else { return Ok(()) };
+        let stub = (summary, key.clone());
+        // The stub may come from a backup, or the operator may have changed the bucket.
+        let is_uploaded = read_stub(path)?.as_ref() == Some(&stub)
+            && self.bucket.has(&key, summary.0).map_err(failed("find", path))?;
+        if !is_uploaded {
             let file = File::open(path).map_err(failed("open", path))?;
             self.bucket.upload(&key, file).map_err(failed("upload", path))?;
         }
         let _presence = self.presence.write().unwrap_or_else(PoisonError::into_inner);
         if version(path) == Some(before) && Arc::strong_count(&self.appending) == 1 {
-            write_stub(path, stub)?;
+            write_stub(path, &stub)?;
             OsFiles.remove(path)?;
         }
         Ok(())
     }
 
-    /// Returns the key of a file that can move to the bucket.
+    /// Returns the key for a new object of a file that can move to the bucket.
     fn key(&self, path: &Path) -> Option<String> {
         let key = path.strip_prefix(&self.data).ok()?;
         let (parent, found) = (key.parent()?, key.extension()?);
         let is_sealed = SEALED.iter().any(|(dir, of, _)| parent == Path::new(dir) && found == *of);
-        is_sealed.then(|| key.display().to_string())
+        is_sealed.then(|| format!("{}{}", self.era_prefix, key.display()))
     }
 
     /// Calls `work` while a file is on the disk, or does not exist at all.
@@ -130,14 +140,16 @@ impl BucketFiles {
         path: &Path,
         work: impl FnOnce() -> Result<T, FilesError>,
     ) -> Result<T, FilesError> {
-        let Some(key) = self.key(path) else { return work() };
+        if self.key(path).is_none() {
+            return work();
+        }
         loop {
             let presence = self.presence.read().unwrap_or_else(PoisonError::into_inner);
             if path.exists() || !stub_of(path).exists() {
                 return work();
             }
             drop(presence);
-            self.download(path, &key)?;
+            self.download(path)?;
         }
     }
 
@@ -164,7 +176,7 @@ impl BucketFiles {
 
     /// Brings a file back. If the bucket has no intact copy, the file counts as deleted from now on, so
     /// that it is fetched from a peer.
-    fn download(&self, path: &Path, key: &str) -> Result<(), FilesError> {
+    fn download(&self, path: &Path) -> Result<(), FilesError> {
         let mut cached = lock(&self.cached);
         if path.exists() {
             return Ok(());
@@ -174,10 +186,11 @@ impl BucketFiles {
         let stub = read_stub(path)?;
         let mut sink = |bytes: &[u8]| file.append(bytes).map_err(io::Error::other);
         // These files only grow, so the stub in an older backup describes the start of the object.
-        let is_found = stub.map(|(bytes, _)| self.bucket.download(key, bytes, &mut sink));
+        let is_found =
+            stub.as_ref().map(|((bytes, _), key)| self.bucket.download(key, *bytes, &mut sink));
         let is_found = is_found.transpose().map_err(failed("download", path))?;
-        if is_found != Some(true) || Some(summary(&unfinished)?) != stub {
-            tracing::error!(key, "a file in the bucket is missing or corrupt");
+        if is_found != Some(true) || Some(summary(&unfinished)?) != stub.map(|(of, _)| of) {
+            tracing::error!(path = %path.display(), "a file in the bucket is missing or corrupt");
             return self.remove_stub(path);
         }
         file.sync()?;
@@ -228,7 +241,9 @@ impl Files for BucketFiles {
     fn len(&self, path: &Path) -> Result<u64, FilesError> {
         let _presence = self.presence.read().unwrap_or_else(PoisonError::into_inner);
         OsFiles.len(path).or_else(|error| match error {
-            FilesError::Missing { .. } => read_stub(path)?.map(|(bytes, _)| bytes).ok_or(error),
+            FilesError::Missing { .. } => {
+                read_stub(path)?.map(|((bytes, _), _)| bytes).ok_or(error)
+            }
             _ => Err(error),
         })
     }
@@ -242,8 +257,11 @@ impl Files for BucketFiles {
 
     fn remove(&self, path: &Path) -> Result<(), FilesError> {
         let _presence = self.presence.read().unwrap_or_else(PoisonError::into_inner);
-        self.remove_stub(path)?;
-        lock(&self.garbage).extend(self.key(path));
+        if let Some(key) = self.key(path) {
+            let key = read_stub(path)?.map_or(key, |(_, key)| key);
+            self.remove_stub(path)?;
+            lock(&self.garbage).push((path.to_owned(), key));
+        }
         OsFiles.remove(path)
     }
 
@@ -261,7 +279,7 @@ fn version(path: &Path) -> Option<(u64, SystemTime)> {
     fs::metadata(path).and_then(|of| Ok((of.len(), of.modified()?))).ok()
 }
 
-fn summary(path: &Path) -> Result<Stub, FilesError> {
+fn summary(path: &Path) -> Result<Summary, FilesError> {
     let (mut hasher, mut length) = (Sha256::with_prefix(&[]), 0);
     loop {
         let bytes = OsFiles.read(path, length, READ_BYTES)?;
@@ -275,21 +293,22 @@ fn summary(path: &Path) -> Result<Stub, FilesError> {
 
 /// Reads a file's stub, unless it is missing or corrupt.
 fn read_stub(path: &Path) -> Result<Option<Stub>, FilesError> {
-    let bytes = match OsFiles.read(&stub_of(path), 0, 128) {
+    let bytes = match OsFiles.read(&stub_of(path), 0, 256) {
         Err(FilesError::Missing { .. } | FilesError::Unreadable { .. }) => return Ok(None),
         read => read?,
     };
     let parse = || {
-        let (length, hash) = str::from_utf8(&bytes).ok()?.trim_end().split_once(' ')?;
-        Some((length.parse().ok()?, hex::decode(hash).ok()?.try_into().ok()?))
+        let words: Vec<_> = str::from_utf8(&bytes).ok()?.split_whitespace().collect();
+        let [length, hash, key] = words[..] else { return None };
+        Some(((length.parse().ok()?, hex::decode(hash).ok()?.try_into().ok()?), key.to_owned()))
     };
     Ok(parse())
 }
 
-fn write_stub(path: &Path, (length, hash): Stub) -> Result<(), FilesError> {
+fn write_stub(path: &Path, ((length, hash), key): &Stub) -> Result<(), FilesError> {
     let unfinished = path.with_extension(format!("{}{UNFINISHED}", &STUB[1..]));
     let mut file = OsFiles.create(&unfinished)?;
-    file.append(format!("{length} {}\n", hex::encode(hash)).as_bytes())?;
+    file.append(format!("{length} {} {key}\n", hex::encode(hash)).as_bytes())?;
     file.sync()?;
     files::publish(&OsFiles, &unfinished, &stub_of(path))
 }

@@ -125,7 +125,12 @@ async fn admit(shared: Shared) {
         for Verified { envelope, signed, context: with } in batch {
             match ingress::check_contents(&envelope, signed, &state) {
                 Ok(SignerStatus::Known(contents)) => {
-                    submissions.extend(admit_known(&shared, &state, (envelope, with), contents));
+                    submissions.extend(admit_known(
+                        &shared,
+                        (&state, Some(&mut unknown)),
+                        (envelope, with),
+                        contents,
+                    ));
                 }
                 Ok(SignerStatus::Unknown) => unknown.push((envelope, with)),
                 Err(rejection) => reject(shared.refuse(rejection), with),
@@ -133,7 +138,7 @@ async fn admit(shared: Shared) {
         }
         drop(state);
         running.replica.submit(submissions);
-        recheck_unknown_signers(&shared, unknown);
+        recheck(&shared, unknown);
         // A batch takes about a millisecond, so the task yields to others on this thread.
         tokio::task::yield_now().await;
     }
@@ -141,9 +146,12 @@ async fn admit(shared: Shared) {
 
 /// Charges a valid envelope to its signer's budget, and turns it into a submission. An envelope that names
 /// old jobs is submitted later by a task of its own, once they have been recalled.
+///
+/// A stale view may lack the money or the limit that an account has just got, so an envelope that exceeds
+/// a budget is added to its `rechecks`.
 fn admit_known(
     shared: &Shared,
-    state: &State,
+    (state, rechecks): (&State, Option<&mut Vec<(Envelope, Waiter)>>),
     (envelope, waiter): (Envelope, Waiter),
     contents: Contents,
 ) -> Option<Submission> {
@@ -153,7 +161,10 @@ fn admit_known(
     };
     let size = (envelope.payload.len(), contents.commands);
     if let Err(refusal) = shared.log_budget().charge_envelope(state, &key, size) {
-        reject(shared.refuse(Rejection::Refused(refusal)), waiter);
+        match rechecks {
+            Some(rechecks) => rechecks.push((envelope, waiter)),
+            None => reject(shared.refuse(Rejection::Refused(refusal)), waiter),
+        }
         return None;
     }
     let is_redirected = || {
@@ -228,10 +239,10 @@ fn reject(rejection: Rejection, waiter: Waiter) {
     }
 }
 
-/// Rechecks envelopes from signers that the local view does not know against a linearizable view,
-/// because their accounts may have just been opened. This needs a consensus round, so it runs in a
+/// Rechecks envelopes from signers that the local view does not know, or finds over a budget, against a
+/// linearizable view, because their accounts may have just been opened or funded. This needs a consensus round, so it runs in a
 /// separate task and known signers are not delayed.
-fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
+fn recheck(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
     if unknown.is_empty() {
         return;
     }
@@ -255,7 +266,7 @@ fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
                     Ok(SignerStatus::Known(contents)) => {
                         submissions.extend(admit_known(
                             &shared,
-                            state,
+                            (state, None),
                             (envelope, waiter),
                             contents,
                         ));

@@ -146,6 +146,12 @@ fn artifacts_exceed_the_local_limit_and_outlast_an_outage() {
     put(&cluster, &me, 1);
     wait_for_bytes(&cluster, 18e5);
     assert_readable(&me, &stored[0].0);
+
+    // A file whose object has vanished is copied again instead of being evicted.
+    server.curl(&key(&cluster, &stored[0].1), &["--request", "DELETE"]);
+    assert_readable(&me, &stored[1].0);
+    until("the copy is evicted", || !stored[0].1.exists());
+    assert_readable(&me, &stored[0].0);
 }
 
 #[test]

@@ -158,7 +158,7 @@ impl ArchiveFetcher {
         let reading = spawn_blocking(move || {
             let (mut at, mut bytes) = (after, 0);
             while bytes < SCRUB_BYTES_PER_POLL {
-                let Some(segment) = files.after(at) else { return 0 };
+                let Some(segment) = files.local_after(at) else { return 0 };
                 if let Some(Err(error)) = files.entries(&segment).find(Result::is_err) {
                     files.on_read_error(segment.epoch(), &error);
                 }

@@ -174,6 +174,20 @@ impl SealedFiles {
         self.find_by(|index| index.next_epoch(epoch + 1))
     }
 
+    /// Returns the oldest archive file after `epoch` that is not in the operator's bucket.
+    pub(super) fn local_after(&self, mut epoch: u64) -> Option<ArchiveFile> {
+        loop {
+            let index = self.storage.index();
+            let span = index.packed.containing(index.next_epoch(epoch + 1)?);
+            drop(index);
+            match span.filter(|span| self.files().is_remote(&self.storage.packs().path(span.pack)))
+            {
+                Some(span) => epoch = span.last,
+                None => return self.after(epoch),
+            }
+        }
+    }
+
     /// Returns the oldest and the newest archive file.
     pub fn oldest_and_newest(&self) -> Option<(ArchiveFile, ArchiveFile)> {
         Some((self.after(0)?, self.find_by(|index| index.previous_epoch(u64::MAX))?))

@@ -11,6 +11,7 @@ use matrixai_state::{
     ids::AccountId,
 };
 use rusqlite::{Connection, params};
+use std::collections::BTreeSet;
 
 /// The maximum number of one account's jobs that can share an artifact. Beyond the limit, the
 /// oldest job loses access.
@@ -106,33 +107,49 @@ pub(super) fn add(
             catalog.prepare_cached("DELETE FROM audiences WHERE hash = ?1")?.execute([hash])?;
         return Ok(Vec::from_iter((removed > 0).then_some(Audience::Everybody)));
     }
-    let mut missing = new.to_vec();
-    if is_known && !new.is_empty() {
-        let known = Readers::of(catalog, hash)?;
-        missing.retain(|audience| !known.allows(|scope| Audience::Of(*scope) == *audience));
-    }
-    for audience in &missing {
-        if let Audience::Of(scope) = audience {
-            push(catalog, hash, scope)?;
+    let mut scopes: Vec<AccessScope> = (new.iter())
+        .filter_map(|of| if let Audience::Of(scope) = of { Some(*scope) } else { None })
+        .collect();
+    if is_known && let [scope] = scopes[..] {
+        // This is every upload's case, and a list can have tens of thousands of rows.
+        let mut query = catalog.prepare_cached(
+            "SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM audiences WHERE hash = ?1) OR EXISTS \
+             (SELECT 1 FROM audiences WHERE hash = ?1 AND vault = ?2 AND owner = ?3 AND contents = ?4)",
+        )?;
+        if query.exists(params![hash, scope.vault, scope.owner.0, scope.contents.as_str()])? {
+            scopes.clear();
         }
+    } else if is_known {
+        let key = |scope: &AccessScope| (scope.owner, scope.vault, scope.contents.as_str());
+        let known: BTreeSet<_> = Readers::of(catalog, hash)?.0.iter().map(key).collect();
+        scopes.retain(|scope| !known.is_empty() && !known.contains(&key(scope)));
     }
-    Ok(missing)
+    let mut crowded = BTreeSet::new();
+    for scope in &scopes {
+        crowded.extend((push(catalog, hash, scope)? > PER_OWNER_MAX).then_some(scope.owner));
+    }
+    // Only an owner's own oldest scopes are evicted, and never those of another account.
+    for owner in crowded {
+        let mut evict = catalog.prepare_cached(
+            "DELETE FROM audiences WHERE hash = ?1 AND owner = ?2 AND position <= (SELECT position \
+             FROM audiences WHERE hash = ?1 AND owner = ?2 ORDER BY position DESC LIMIT 1 OFFSET ?3)",
+        )?;
+        evict.execute(params![hash, owner.0, PER_OWNER_MAX])?;
+    }
+    Ok(scopes.into_iter().map(Audience::Of).collect())
 }
 
-/// Appends a scope. At the limit it evicts the same owner's oldest scope, never that of another account.
-pub(super) fn push(catalog: &Connection, hash: &Hash, scope: &AccessScope) -> rusqlite::Result<()> {
+/// Appends a scope, and returns its position.
+pub(super) fn push(
+    catalog: &Connection,
+    hash: &Hash,
+    scope: &AccessScope,
+) -> rusqlite::Result<i64> {
     let position: i64 = catalog
         .prepare_cached("SELECT coalesce(max(position), 0) + 1 FROM audiences WHERE hash = ?1")?
         .query_row([hash], |row| row.get(0))?;
     catalog
         .prepare_cached("INSERT INTO audiences VALUES (?1, ?2, ?3, ?4, ?5)")?
         .execute(params![hash, position, scope.owner.0, scope.vault, scope.contents.as_str()])?;
-    if position > PER_OWNER_MAX {
-        let mut evict = catalog.prepare_cached(
-            "DELETE FROM audiences WHERE hash = ?1 AND position = (SELECT position FROM audiences \
-             WHERE hash = ?1 AND owner = ?2 ORDER BY position DESC LIMIT 1 OFFSET ?3)",
-        )?;
-        evict.execute(params![hash, scope.owner.0, PER_OWNER_MAX])?;
-    }
-    Ok(())
+    Ok(position)
 }

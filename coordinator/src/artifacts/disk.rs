@@ -199,6 +199,7 @@ impl DiskStore {
         offset: u64,
     ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
+        self.make_room(size.saturating_sub(offset), self.bytes_max);
         let [path, other] = names
             .map(|name| self.root().join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
         {
@@ -268,6 +269,7 @@ impl DiskStore {
         excess: u64,
     ) -> Result<Upload, DiskError> {
         self.check_size(size)?;
+        self.make_room(size, self.bytes_max.saturating_add(excess));
         let path = {
             let mut inner = self.lock();
             self.reserve(&mut inner, size, self.bytes_max.saturating_add(excess))?;
@@ -314,13 +316,22 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Reserves `need` bytes of `limit`. If necessary, it evicts the files that are also in the bucket, and
-    /// then idle partial uploads, least recently modified first.
-    fn reserve(&self, inner: &mut Inner, need: u64, limit: u64) -> Result<(), DiskError> {
-        if let Some((offloader, room)) = self.offloader().zip(limit.checked_sub(inner.bytes + need))
+    /// Evicts files that are also in the bucket, if that makes `need` more bytes fit into `limit`. This calls
+    /// the bucket, so it must not run under the lock.
+    fn make_room(&self, need: u64, limit: u64) {
+        let excess = (self.bytes() + need).saturating_sub(limit);
+        let Some(offloader) = self.offloader().filter(|_| excess > 0) else { return };
+        let local = self.objects.catalog.local_bytes(self.objects.area);
+        if offloader.cached_bytes().is_ok_and(|cached| cached >= excess)
+            && let Err(error) = offloader.evict_to(local.saturating_sub(excess))
         {
-            offloader.evict_to(room)?;
+            tracing::warn!(%error, "could not evict files for an upload");
         }
+    }
+
+    /// Reserves `need` bytes of `limit`, evicting idle partial uploads if necessary, least recently modified
+    /// first.
+    fn reserve(&self, inner: &mut Inner, need: u64, limit: u64) -> Result<(), DiskError> {
         let complete = self.objects.catalog.local_bytes(self.objects.area);
         let excess = (complete + inner.bytes + need).saturating_sub(limit);
         if excess > 0 && inner.idle.values().sum::<u64>() >= excess {

@@ -12,9 +12,33 @@ use super::{
 use crate::bucket::OperatorBucket;
 use matrixai_protocol::Hash;
 use matrixai_state::{custody::AccessScope, ids::AccountId};
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+/// The time for which a query of an artifact's presence waits for the bucket.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ArtifactStore {
+    /// Returns how much of an artifact this coordinator holds. If only the bucket has the artifact, the
+    /// bucket is asked too, so that an upload replaces a lost object.
+    ///
+    /// # Errors
+    /// Returns [`ArtifactError::Disk`] if the disk fails.
+    pub(crate) async fn stat(&self, hash: Hash) -> Result<Presence, ArtifactError> {
+        if self.disk.bucket.is_some() {
+            let disk = Arc::clone(&self.disk);
+            let confirm = blocking(move || {
+                let remote = disk.objects.locate(&hash)?.filter(|location| !location.is_local());
+                let confirmed =
+                    disk.offloader().zip(remote).map(|(of, at)| of.confirm((&hash, at.size)));
+                confirmed.transpose()
+            });
+            // During an outage, the catalog's word stands.
+            tokio::time::timeout(CONFIRM_TIMEOUT, confirm).await.ok();
+        }
+        let disk = Arc::clone(&self.disk);
+        blocking(move || disk.presence(&hash)).await
+    }
+
     /// Returns the access control list of an artifact.
     pub(crate) async fn readers(&self, hash: Hash) -> Result<Readers, ArtifactError> {
         let disk = Arc::clone(&self.disk);
@@ -70,16 +94,20 @@ impl ArtifactStore {
         &self,
         hash: Hash,
     ) -> Result<Option<(PathBuf, u64)>, ArtifactError> {
+        let disk = Arc::clone(&self.disk);
+        blocking(move || disk.objects.pin(&hash)).await?;
         match self.fetch(hash, Space::Evidence).await {
             Err(ArtifactError::Unknown(_)) => return Ok(None),
             fetched => fetched?,
         }
         let disk = Arc::clone(&self.disk);
-        match blocking(move || disk.objects.unpack(&hash).and_then(|()| disk.presence(&hash)))
-            .await?
-        {
-            Presence::Complete(size) => Ok(Some((self.disk.objects.path(&hash), size))),
-            Presence::Partial(_) => Err(ArtifactError::Unanswered(hex::encode(hash))),
+        let located = blocking(move || {
+            disk.objects.pin(&hash).and_then(|()| disk.objects.unpack(&hash))?;
+            disk.objects.locate(&hash)
+        });
+        match located.await?.filter(|location| location.is_local()) {
+            Some(location) => Ok(Some((self.disk.objects.path(&hash), location.size))),
+            None => Err(ArtifactError::Unanswered(hex::encode(hash))),
         }
     }
 

@@ -222,8 +222,8 @@ fn import_audience(catalog: &Connection, words: &[&str]) -> rusqlite::Result<()>
         _ => None,
     };
     match audience {
-        Some(Audience::Of(scope)) => audiences::push(catalog, &hash, &scope),
-        Some(Audience::Everybody) | None => audiences::push(catalog, &hash, &NOBODY),
+        Some(Audience::Of(scope)) => audiences::push(catalog, &hash, &scope).map(drop),
+        Some(Audience::Everybody) | None => audiences::push(catalog, &hash, &NOBODY).map(drop),
     }
 }
 

@@ -35,6 +35,7 @@ use std::{
 pub(super) const PACKED_BYTES_MAX: u64 = 16 << 10;
 /// The precision of the time of a file's last use, in ms. A finer one would make each download a write.
 const USE_PRECISION_MS: u64 = 60_000;
+const PIN_MS: u64 = 3_600_000;
 
 /// The readers and the holders for which an artifact is stored.
 #[derive(Debug, Clone, Default)]
@@ -161,9 +162,9 @@ impl Objects {
             file => file.map_err(DiskError::io("open", &path))?,
         };
         let now_ms = clock::wall_ms();
-        if location.in_bucket && now_ms.abs_diff(location.used_ms) > USE_PRECISION_MS {
+        if location.in_bucket && now_ms.saturating_sub(location.used_ms) > USE_PRECISION_MS {
             // A download does not depend on this, and the disk may be full.
-            self.catalog.write(|catalog| self.set(catalog, hash, "used_ms", now_ms)).ok();
+            self.catalog.write(|catalog| self.use_until(catalog, hash, now_ms)).ok();
         }
         let size = file.metadata().map_err(DiskError::io("stat", &path))?.len();
         Ok(Some((Box::new(file), size)))
@@ -189,7 +190,7 @@ impl Objects {
     }
 
     /// Durably adds the verified upload in the file `source`. If it is not to be packed, the file must be
-    /// synced, and it is renamed unless an identical upload has finished first. Without `claims`, the
+    /// synced, and it is renamed into place. Without `claims`, the
     /// upload only restores the file of a known artifact.
     pub(super) fn add(
         &self,
@@ -229,10 +230,7 @@ impl Objects {
         self.catalog.write(|catalog| {
             // The artifact may have been deleted since its row was written.
             self.row(catalog, hash)?.ok_or(DiskError::Busy)?;
-            if !target.exists() {
-                fs::rename(source, &target).map_err(DiskError::io("rename into place", &target))?;
-            }
-            Ok(())
+            Ok(fs::rename(source, &target).map_err(DiskError::io("rename into place", &target))?)
         })?;
         self.locate(hash).map(drop)
     }
@@ -343,6 +341,16 @@ impl Objects {
         Ok(removed)
     }
 
+    /// Keeps an artifact's file from being evicted for an hour, because another process is to open it.
+    pub(super) fn pin(&self, hash: &Hash) -> Result<(), DiskError> {
+        self.catalog.write(|catalog| self.use_until(catalog, hash, clock::wall_ms() + PIN_MS))
+    }
+
+    fn use_until(&self, catalog: &Connection, hash: &Hash, at_ms: u64) -> Result<(), Failure> {
+        let known_ms = self.row(catalog, hash)?.map_or(0, |row| row.used_ms);
+        self.set(catalog, hash, "used_ms", at_ms.max(known_ms))
+    }
+
     /// Sets one numeric column of an artifact's row.
     pub(super) fn set(
         &self,
@@ -384,7 +392,7 @@ impl Objects {
         if has_file {
             // A crash could still undo the file's rename.
             matrixai_files::sync_parent(&path).map_err(DiskError::io("sync", &path))?;
-            self.set(catalog, hash, "used_ms", clock::wall_ms())?;
+            self.use_until(catalog, hash, clock::wall_ms())?;
         }
         self.set(catalog, hash, "has_file", has_file.into())?;
         Ok(self.row(catalog, hash)?)

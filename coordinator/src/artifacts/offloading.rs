@@ -1,10 +1,16 @@
 //! Copies the artifacts' files to the operator's bucket, after which the local ones are only a cache. An
 //! upload is acknowledged from local disks, so it never waits for the bucket. All calls block.
 
-use super::{error::DiskError, layout, objects::Objects};
-use crate::bucket::OperatorBucket;
+use super::{
+    catalog::{signed, unsigned},
+    error::DiskError,
+    layout,
+    objects::Objects,
+};
+use crate::{bucket::OperatorBucket, clock};
 use matrixai_buckets::{BucketError, in_parallel};
 use matrixai_protocol::Hash;
+use rusqlite::{Connection, OptionalExtension as _, Row};
 use std::{
     fs::File,
     io::{self, ErrorKind},
@@ -13,11 +19,12 @@ use std::{
 
 /// The objects in the bucket that no artifact needs.
 const GARBAGE: &str = "SELECT hash FROM garbage LIMIT 64";
-/// The files that are not in the bucket yet, and those that are, least recently used first.
+/// The files that are not in the bucket yet.
 const UNCOPIED: &str = "SELECT hash FROM objects WHERE has_file = 1 AND area = 0 AND in_bucket = 0 \
                         ORDER BY used_ms LIMIT 64";
-const CACHED: &str = "SELECT hash FROM objects WHERE has_file = 1 AND area = 0 AND in_bucket = 1 \
-                      ORDER BY used_ms LIMIT 1";
+/// The files that are also in the bucket, and that no hearing needs at a given time.
+const CACHED: &str =
+    "FROM objects WHERE has_file = 1 AND area = 0 AND in_bucket = 1 AND used_ms <= ?1";
 
 /// The durable artifacts together with their bucket.
 #[derive(Debug, Clone, Copy)]
@@ -38,14 +45,15 @@ impl Offloader<'_> {
         }
         // A crash must not bring back an artifact whose object is deleted here.
         catalog.sync()?;
-        in_parallel(garbage.len(), |at| {
+        // A bucket that refuses deletions must not stop the copying.
+        let deleted = in_parallel(garbage.len(), |at| {
             self.bucket.delete(&key(&garbage[at])).map_err(unavailable)?;
             catalog.write(|catalog| {
                 Ok(catalog
                     .execute("DELETE FROM garbage WHERE hash = ?1", [garbage[at]])
                     .map(drop)?)
             })
-        })?;
+        });
         // An object counts as garbage until its row names it, because the artifact may be deleted or the
         // process may end during the upload.
         catalog.write(|catalog| {
@@ -53,7 +61,7 @@ impl Offloader<'_> {
             Ok(uncopied.iter().try_for_each(|hash| insert.execute([hash]).map(drop))?)
         })?;
         in_parallel(uncopied.len(), |at| self.copy(&uncopied[at]))?;
-        Ok(true)
+        deleted.map(|()| true)
     }
 
     fn copy(self, hash: &Hash) -> Result<(), DiskError> {
@@ -78,12 +86,31 @@ impl Offloader<'_> {
         })
     }
 
-    /// Deletes files that are also in the bucket, until this disk holds at most `bytes` or has no such file.
+    /// Returns the size of the files that [`Self::evict_to`] can delete, in bytes.
+    pub(super) fn cached_bytes(self) -> Result<u64, DiskError> {
+        self.objects.catalog.read(|catalog| {
+            let mut query =
+                catalog.prepare_cached(&format!("SELECT coalesce(sum(size), 0) {CACHED}"))?;
+            query.query_row([signed(clock::wall_ms())], |row| row.get(0).map(unsigned))
+        })
+    }
+
+    /// Deletes the least recently used files that are also in the bucket, until this disk holds at most
+    /// `bytes` or has no such file.
     pub(super) fn evict_to(self, bytes: u64) -> Result<(), DiskError> {
         let catalog = &self.objects.catalog;
+        let oldest = |catalog: &Connection| {
+            let query = format!("SELECT hash, size {CACHED} ORDER BY used_ms LIMIT 1");
+            let read = |row: &Row<'_>| Ok((row.get(0)?, unsigned(row.get(1)?)));
+            catalog.prepare_cached(&query)?.query_row([signed(clock::wall_ms())], read).optional()
+        };
         while catalog.local_bytes(self.objects.area) > bytes
-            && let Some(hash) = self.select(CACHED)?.pop()
+            && let Some((hash, size)) = catalog.read(oldest)?
         {
+            // The catalog may come from a backup, or the operator may have changed the bucket.
+            if !self.confirm((&hash, size))? {
+                continue;
+            }
             // A crash must not lose the note that the bucket has the artifact.
             catalog.sync()?;
             catalog.write(|catalog| {
@@ -95,6 +122,14 @@ impl Offloader<'_> {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks that the bucket has an artifact's object, and corrects the catalog otherwise.
+    pub(super) fn confirm(self, (hash, size): (&Hash, u64)) -> Result<bool, DiskError> {
+        match self.bucket.has(&key(hash), size).map_err(unavailable)? {
+            true => Ok(true),
+            false => self.forget(hash).map(|()| false),
+        }
     }
 
     /// Passes an artifact's object to `sink`. Returns `false` if the bucket has lost it.

@@ -115,7 +115,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
     }
 }
 
-/// Fetches the bundles and manifests of kept jobs and listings that this coordinator lacks, because
+/// Fetches the bundles, shard indexes and manifests of kept jobs and listings that this coordinator lacks, because
 /// it may still hold artifacts that they reference.
 ///
 /// # Errors
@@ -132,6 +132,10 @@ pub(super) async fn fetch_descriptions(
         let visited = Inventory::new(&state, before_ms).with_records(&reader).visit_kept(
             &mut |state, job| {
                 wanted.extend(state.custody(job).and_then(|of| of.bundle).filter(is_lacking));
+                let is_sharded =
+                    |row: &&JobRow| row.spec.language().is_some_and(|of| of.options.sharded);
+                let index = state.job(job).filter(is_sharded).map(|row| row.spec.dataset);
+                wanted.extend(index.filter(is_lacking));
                 ControlFlow::Continue(())
             },
         );
@@ -337,7 +341,10 @@ fn read_stored<M: Described>(disk: &DiskStore, hash: &Hash) -> Result<Option<M>,
 }
 
 fn read_bytes(disk: &DiskStore, hash: &Hash, max: u64) -> Result<Option<Vec<u8>>, DiskError> {
-    let (Some((contents, _)), mut bytes) = (disk.read(hash)?, Vec::new()) else { return Ok(None) };
+    let (Some(_), mut bytes) = (disk.objects.locate(hash)?, Vec::new()) else { return Ok(None) };
+    // The next pass fetches a copy from a peer.
+    let lost = || DiskError::Bucket(format!("it has lost the artifact {}", hex::encode(hash)));
+    let (contents, _) = disk.read(hash)?.ok_or_else(lost)?;
     let read = contents.take(max).read_to_end(&mut bytes);
     read.map(|_| Some(bytes)).map_err(DiskError::io("read", &disk.objects.path(hash)))
 }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{catalog::CATALOG_FILE, objects::PACKED_BYTES_MAX, *};
+use super::{objects::PACKED_BYTES_MAX, *};
 use matrixai_protocol::sha256;
 use matrixai_state::{
     custody::{AccessScope, Contents},
@@ -219,4 +219,21 @@ fn a_backup_keeps_the_artifacts_that_are_deleted_and_added_meanwhile() {
         assert_eq!(readers(&copy, bytes.as_bytes()), expected);
     }
     assert_eq!((copy.bytes(), quota.usage(ALICE).unwrap()), (18, 18));
+}
+
+#[test]
+fn an_owner_with_too_many_jobs_loses_only_its_own_oldest_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _) = open(dir.path());
+    let hash = put(&disk, b"shared", of(2), &[]);
+    let scope = |number: u128| AccessScope {
+        owner: ALICE,
+        vault: number.to_le_bytes(),
+        contents: Contents::Given,
+    };
+    let many: Vec<_> = (0..32_770).map(scope).map(Audience::Of).collect();
+    disk.objects.add_readers(&hash, &many).unwrap();
+    let kept = disk.objects.readers(&hash).unwrap();
+    assert_eq!((kept.scopes().len(), kept.scopes()[32_767]), (32_769, scope(2)));
+    assert_eq!(readers(&disk, b"shared"), [2]);
 }

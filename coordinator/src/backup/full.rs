@@ -18,7 +18,10 @@ use super::{
     restore_with,
 };
 use crate::{
-    artifacts::{AUDIENCES_FILE, USAGE_FILE, copy_catalog, disk::DiskError, update_catalog_copy},
+    artifacts::{
+        AUDIENCES_FILE, CATALOG_FILE, USAGE_FILE, copy_catalog, disk::DiskError,
+        update_catalog_copy,
+    },
     bucket,
     data_dir::{self, DataDirError, PRIVATE, io_error},
     history, records,
@@ -122,6 +125,7 @@ impl Backup {
             data_dir::write(&target.join(AUDIENCES_FILE), &audiences, PRIVATE)?;
             copier.file(Path::new(ARTIFACTS).join(USAGE_FILE))?;
         } else {
+            mark_catalog(directory)?;
             // A file that has moved to the bucket during the copy is now recorded as being there.
             update_catalog_copy(&source, &target).map_err(catalog_error(&source))?;
         }
@@ -205,6 +209,9 @@ pub fn restore(
         copier.directory(HISTORY)?;
         copier.directory(RECORDS)?;
         let copier = Copier::new(own.unwrap_or(backup), data);
+        if Manifest::read(&copier.source)?.lists(&Path::new(ARTIFACTS).join(CATALOG_FILE)) {
+            mark_catalog(data)?;
+        }
         copy_artifacts(&copier)?;
         copier.directory(ARTIFACTS)?;
         Ok(own.map_or(Ok(()), |_| copy_identity(&copier))?)
@@ -220,6 +227,14 @@ fn copy_artifacts(copier: &Copier) -> Result<(), DataDirError> {
 fn copy_identity(copier: &Copier) -> Result<(), DataDirError> {
     copier.directory("certs")?;
     ["ports.json", bucket::MARKER].into_iter().try_for_each(|name| copier.file(name))
+}
+
+/// Records that a directory's artifacts have a catalog. If it got lost, they would otherwise pass for the
+/// public files of an early release.
+fn mark_catalog(directory: &Path) -> Result<(), DataDirError> {
+    let marker = directory.join(ARTIFACTS).join(AUDIENCES_FILE);
+    (fs::create_dir_all(&marker).and_then(|()| matrixai_files::sync_parent(&marker)))
+        .map_err(io_error("create directory", &marker))
 }
 
 fn catalog_error(store: &Path) -> impl FnOnce(DiskError) -> DataDirError {

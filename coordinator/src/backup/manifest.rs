@@ -72,6 +72,11 @@ impl Manifest {
         let damaged = files.filter(|(path, hash)| hash_of(path).ok().as_ref() != Some(hash));
         damaged.map(|(path, _)| path).collect()
     }
+
+    /// Whether the backup should have a file with this relative path.
+    pub(super) fn lists(&self, name: &Path) -> bool {
+        self.0.contains_key(name)
+    }
 }
 
 fn hash_of(path: &Path) -> io::Result<String> {

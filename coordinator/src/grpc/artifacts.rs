@@ -110,7 +110,11 @@ impl Artifacts for ArtifactsService {
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
         let _reservation = self.reserve_quota(&from, sha256, header.size).await?;
-        self.charge_budget(&from, header.size.saturating_sub(header.offset))?;
+        let bytes = header.size.saturating_sub(header.offset);
+        // The local view may lack the money that the account has just got.
+        if self.charge_budget(&*self.shared.stale_view()?, &from, bytes).is_err() {
+            self.charge_budget(&*self.shared.view().await?, &from, bytes)?;
+        }
         let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
         let stored = put.await;
@@ -228,8 +232,8 @@ struct Uploader {
 impl ArtifactsService {
     /// Charges an upload for an unfunded account to the common budget of such accounts. The benchmark
     /// results that the network asks a machine for are exempt.
-    fn charge_budget(&self, from: &Uploader, bytes: u64) -> Result<(), Status> {
-        let (state, Some(holder)) = (self.shared.stale_view()?, from.holder) else { return Ok(()) };
+    fn charge_budget(&self, state: &State, from: &Uploader, bytes: u64) -> Result<(), Status> {
+        let Some(holder) = from.holder else { return Ok(()) };
         if let Signer::Machine(machine, _) = from.signer
             && state.machine(machine).is_some_and(|row| {
                 let is_drilling =
@@ -242,7 +246,7 @@ impl ArtifactsService {
             return Ok(());
         }
         let is_from_machine = matches!(from.signer, Signer::Machine(..));
-        self.shared.log_budget().charge_upload(&state, (holder.account, is_from_machine), bytes)
+        self.shared.log_budget().charge_upload(state, (holder.account, is_from_machine), bytes)
     }
 
     /// Builds the description of an uploader that the artifact store needs.

@@ -185,6 +185,12 @@ impl TileFiles {
         file: u64,
         work: impl FnOnce(&mut Table) -> T,
     ) -> Result<T, RecordError> {
+        let is_known =
+            self.tables.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&file);
+        if !is_known && self.is_remote(file) {
+            // The writer needs the lock too, so the file is downloaded before it is taken.
+            self.files.read(&self.path(file), 0, 1)?;
+        }
         // The lock is held during a scan, or the result could replace a table that has a newer frame.
         let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(table) = tables.get_mut(&file) {

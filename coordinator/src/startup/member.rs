@@ -103,7 +103,7 @@ pub(super) fn start_member(
         .map_err(|error| error.to_string())?;
     shared.events().skip_to(start.index);
     let (dir, history) = (shared.data_dir().records(), sha256(&[&cluster_id, &era]));
-    let files = offloading::start(shared)?;
+    let files = offloading::start(shared, &era)?;
     let records = RecordStore::open(&dir, Arc::clone(&files), history, shared.metrics().clone())
         .map_err(|error| error.to_string())?;
 

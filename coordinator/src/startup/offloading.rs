@@ -21,13 +21,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Starts the threads if a bucket is configured, and returns the file system for records and the archive.
-pub(super) fn start(shared: &Shared) -> Result<Arc<dyn Files>, String> {
+pub(super) fn start(shared: &Shared, era: &[u8]) -> Result<Arc<dyn Files>, String> {
     // The alert's series exist without a bucket too.
     for work in ["artifacts", "history"] {
         shared.metrics().bucket_failing.with_label_values(&[work]).set(0);
     }
     let Some(bucket) = shared.artifacts().bucket() else { return Ok(Arc::new(OsFiles)) };
-    let files = Arc::new(BucketFiles::new(&shared.config().data, Arc::clone(&bucket)));
+    let files = Arc::new(BucketFiles::new(&shared.config().data, era, Arc::clone(&bucket)));
     let artifacts = shared.artifacts().clone();
     spawn(shared, "artifacts", move |_| artifacts.offload().map_err(|error| error.to_string()))?;
     let age = Duration::from_secs(shared.config().bucket.history_after_s);

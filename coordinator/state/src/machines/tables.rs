@@ -145,6 +145,10 @@ impl Machines {
         self.change(machine, |row| row.programs = programs);
     }
 
+    pub(crate) fn set_seen(&mut self, machine: &MachineId, now_ms: u64) {
+        self.change(machine, |row| row.seen_ms = now_ms);
+    }
+
     /// Sets whether a machine opts out of verified benchmarking (drilling).
     pub(crate) fn set_undrilled(&mut self, machine: &MachineId, undrilled: bool) {
         self.change(machine, |row| row.undrilled = undrilled);

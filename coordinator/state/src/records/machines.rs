@@ -112,6 +112,8 @@ pub(crate) fn reinstate(state: &mut State, now_ms: u64, machine: MachineId) {
     let Some(retired) = state.records.machines.remove(&machine) else { return };
     let abilities = Abilities::default().with(Abilities::DISPUTES, retired.plays_disputes);
     state.machines.set_abilities(machine, abilities);
+    // A declaration can precede the report that the machine is online, and must not retire again meanwhile.
+    state.machines.set_seen(&machine, now_ms);
     if let Some(owner) = state.machine(machine).map(|row| row.owner) {
         budgets::charge(state, now_ms, owner, RELEASED_BYTES);
     }

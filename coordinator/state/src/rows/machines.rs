@@ -164,7 +164,7 @@ pub struct MachineRow {
     pub enrolled_ms: u64,
     /// Whether a coordinator has a live session with the machine.
     pub online: bool,
-    /// The ledger time at which `online` last changed, in ms.
+    /// The ledger time at which `online` last changed, or the machine returned from retirement, in ms.
     pub seen_ms: u64,
     /// The measured round-trip time of the machine's session, in microseconds.
     pub round_trip_us: u64,
