@@ -121,7 +121,7 @@ fn artifacts_exceed_the_local_limit_and_outlast_an_outage() {
         wait_for_bytes(&cluster, f64::from(seed) * 3e5);
     }
     stored.iter().for_each(|(hash, _)| assert_readable(&me, hash));
-    until("the oldest copy is evicted", || !stored[0].1.exists());
+    until("only the newest copy is left", || stored[..4].iter().all(|(_, file)| !file.exists()));
 
     // Uploads go on, and no artifact is reported as missing.
     link.cut();
@@ -144,14 +144,15 @@ fn artifacts_exceed_the_local_limit_and_outlast_an_outage() {
     server.put(&key(&cluster, &stored[0].1), vec![0; 300_000]);
     assert_ne!(me.run("artifact get --to got", &stored[0].0).status, 0);
     put(&cluster, &me, 1);
-    wait_for_bytes(&cluster, 18e5);
+    let object = key(&cluster, &stored[0].1);
+    let is_intact = || server.curl(&object, &["--no-fail"]) == noise(1, 300_000);
+    until("the object is replaced", is_intact);
     assert_readable(&me, &stored[0].0);
 
     // A file whose object has vanished is copied again instead of being evicted.
-    server.curl(&key(&cluster, &stored[0].1), &["--request", "DELETE"]);
+    server.curl(&object, &["--request", "DELETE"]);
     assert_readable(&me, &stored[1].0);
-    until("the copy is evicted", || !stored[0].1.exists());
-    assert_readable(&me, &stored[0].0);
+    until("the object is back", is_intact);
 }
 
 #[test]
