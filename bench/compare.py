@@ -3,7 +3,8 @@
 
 OLD and NEW are directories with the release builds of `matrixai`, `apply`, `market`, `load`, `jobs` and `tasks`. The benchmarks are `apply`, `market`,
 `load`, `jobs`, `tasks` and `spawn`. The last four start `matrixai`, and use NEW's load generator if OLD has none. In `load-tolerant` and `jobs-tolerant`,
-NEW has four coordinators that tolerate a dishonest one. The builds take turns, so that a drifting machine affects both.
+NEW has four coordinators that tolerate a dishonest one. `jobs-retiring` compares NEW without the retirement of closed jobs to NEW with it.
+The builds take turns, so that a drifting machine affects both.
 For each figure, the script prints the median and the range in each build, and the ratio of the medians.
 """
 
@@ -19,7 +20,8 @@ BENCHMARKS = {
     "apply": "apply --accounts 100000 --rounds 3",
     "market": "market --commands 200000 --rounds 3 --check 1000 --explain 10",
     "load": "load --seconds 6 --warm 2 --binary {build}/matrixai",
-    "jobs": "jobs --rounds 1 --timed 50 --binary {build}/matrixai",
+    "jobs": "jobs --timed 10 --binary {build}/matrixai",
+    "jobs-retiring": "jobs --timed 10 --binary {build}/matrixai",
     "tasks": "tasks --kind null --binary {build}/matrixai",
     "spawn": "tasks --kind spawn --tasks 4000 --rounds 1 --workers 1 --slots 2 --binary {build}/matrixai",
 }
@@ -41,6 +43,8 @@ def command(benchmark: str, build: pathlib.Path, new: pathlib.Path) -> list[str]
     program, *options = BENCHMARKS[TOLERANT.get(benchmark, benchmark)].split()
     if benchmark in TOLERANT and build == new:
         options += ["--tolerate", "1"]
+    if benchmark == "jobs-retiring" and build != new:
+        build, options = new, [*options, "--no-retirement"]
     uses_new_generator = "--binary" in options and not (build / program).exists()
     return [str((new if uses_new_generator else build) / program), *(option.format(build=build) for option in options)]
 

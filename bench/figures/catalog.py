@@ -142,8 +142,8 @@ BENCHMARKS = [
         Figure("memory", "Peak memory meanwhile", lambda o: o["memory_mib"], "MiB", at_most=300),
         Figure("disk", "Disk for a small private artifact, beyond its size", lambda o: o["overhead_bytes"], "bytes"),
     ]),
-    Benchmark("archive-epochs", "long-histories", "archive --epochs 1000000", CLUSTER, [
-        Figure("open", "Opening an archive of a million epochs", lambda o: o["open_s"], "s", 2),
+    Benchmark("archive-epochs", "long-histories", "archive --epochs 39420000", CLUSTER, [
+        Figure("open", "Opening an archive of ten years of epochs", lambda o: o["open_s"], "s", 2, at_most=5),
         Figure("memory", "Memory of the process that has written and opened it", lambda o: o["memory_mib"], "MiB"),
     ]),
     Benchmark("flood", "long-histories", "flood --binary $MATRIXAI", CLUSTER, [
@@ -171,6 +171,11 @@ BENCHMARKS = [
         Figure("rate", "Single-task jobs per second", lambda o: o["jobs_per_s"], at_least=10_000, headline=True, in_readme=True),
         Figure("start", "Median time from a job's submission to its start", lambda o: o["start_p50_ms"], "ms", at_most=3),
     ], reports_misses=True),
+    Benchmark("jobs-relative", "tasks-and-scheduling", "python3 bench/compare.py $OLD $RELEASE 3 jobs jobs-retiring", TASKS, [
+        Figure("release", "Rate of small jobs relative to release 68daf1fa", lambda o: o.number(r"^jobs\.jobs_per_s: .* ratio #"), digits=2, at_least=1.3),
+        Figure("retirement", "The same relative to keeping closed jobs in the state", lambda o: o.number(r"^jobs-retiring\.jobs_per_s: .* ratio #"),
+               digits=2, at_least=0.9),
+    ]),
     Benchmark("jobs-sustained", "tasks-and-scheduling", "jobs --jobs 60000 --binary $MATRIXAI", TASKS, [
         Figure("rate", "Single-task jobs per second in a longer run", lambda o: o["jobs_per_s"], in_readme=True),
     ], reports_misses=True),

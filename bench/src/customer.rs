@@ -7,12 +7,13 @@ use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
     v1::{
-        Batch, Command, GetJobRequest, Job, Program, SubmitArray, SubmitRequest, command::Kind,
-        jobs_client::JobsClient, ledger_client::LedgerClient,
+        Batch, Command, GetJobRequest, Job, Program, SubmitArray, SubmitReply, SubmitRequest,
+        command::Kind, jobs_client::JobsClient, ledger_client::LedgerClient,
     },
 };
 use prost::Message as _;
 use std::{
+    collections::BTreeSet,
     fs,
     sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -66,7 +67,7 @@ impl Customer {
     }
 
     /// Submits `count` identical array jobs in concurrent envelopes of [`BATCH`] jobs each, and
-    /// returns their IDs.
+    /// returns their IDs in the order in which the jobs run.
     ///
     /// # Errors
     /// Fails if a job is refused or the leader does not answer.
@@ -77,7 +78,9 @@ impl Customer {
                 Batch { commands: vec![command.clone(); BATCH.min(count - from)], linked: false };
             self.send(payload.encode_to_vec())
         });
-        Ok(try_join_all(envelopes).await?.concat())
+        let replies = try_join_all(envelopes).await?.into_iter();
+        let jobs = replies.flat_map(|(index, ids)| ids.into_iter().map(move |id| (index, id)));
+        Ok(BTreeSet::from_iter(jobs).into_iter().map(|(_, id)| id).collect())
     }
 
     /// Submits commands in one envelope, and returns the IDs in their outcomes.
@@ -86,10 +89,11 @@ impl Customer {
     /// Fails if a command is refused or the leader does not answer.
     pub async fn execute(&self, kinds: Vec<Kind>) -> Result<Vec<Vec<u8>>> {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        self.send(Batch { commands, linked: false }.encode_to_vec()).await
+        Ok(self.send(Batch { commands, linked: false }.encode_to_vec()).await?.1)
     }
 
-    async fn send(&self, payload: Vec<u8>) -> Result<Vec<Vec<u8>>> {
+    /// Returns the log index of an envelope, and the IDs in its outcomes.
+    async fn send(&self, payload: Vec<u8>) -> Result<(u64, Vec<Vec<u8>>)> {
         let number = self.envelopes.fetch_add(1, Ordering::Relaxed);
         let expires_ms = unix_time().as_millis() as u64 + LIFE_MS;
         let envelope =
@@ -97,13 +101,11 @@ impl Customer {
         let reply = LedgerClient::new(self.channel.clone())
             .submit(SubmitRequest { envelope: Some(envelope) })
             .await;
-        let outcomes = reply
-            .map_err(|status| format!("submit jobs: {}", status.message()))?
-            .into_inner()
-            .outcomes;
+        let SubmitReply { index, outcomes, .. } =
+            reply.map_err(|status| format!("submit jobs: {}", status.message()))?.into_inner();
         match outcomes.iter().find(|outcome| outcome.code != 0) {
             Some(refused) => Err(format!("submit jobs: {}", refused.name)),
-            None => Ok(outcomes.into_iter().map(|outcome| outcome.id).collect()),
+            None => Ok((index, outcomes.into_iter().map(|outcome| outcome.id).collect())),
         }
     }
 

@@ -6,13 +6,18 @@ use prost::bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::{
     Request, Status, Streaming,
     client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::http::uri::PathAndQuery,
     transport::Channel,
 };
 
 /// The maximum size of a response in bytes, which is enough for 8,192 outcomes with IDs.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
+
+/// Most messages are short, so tonic's initial buffers of 8 KiB would only fill the CPU's caches.
+fn small_buffers() -> BufferSettings {
+    BufferSettings::new(512, 32 << 10)
+}
 
 /// A gRPC codec that passes encoded bytes through unchanged.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +50,10 @@ impl Encoder for RawCodec {
         buffer.put(item);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
+    }
 }
 
 impl Decoder for RawCodec {
@@ -53,6 +62,10 @@ impl Decoder for RawCodec {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> std::result::Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
     }
 }
 

@@ -77,6 +77,8 @@ pub struct Agent {
     clock_offset_ms: i64,
     /// The waiting assignments, ordered by priority and then by arrival.
     queue: BTreeMap<(TaskPriority, u64), Queued>,
+    /// The position of each waiting assignment, by its key.
+    positions: BTreeMap<String, (TaskPriority, u64)>,
     running: Vec<Running>,
     /// A ledger time in ms before which no assignment expires. It avoids scanning hundreds of
     /// assignments on each of thousands of events per second.
@@ -105,6 +107,7 @@ impl Agent {
             connected: false,
             clock_offset_ms: 0,
             queue: BTreeMap::new(),
+            positions: BTreeMap::new(),
             running: Vec::new(),
             earliest_deadline_ms: 0,
             recalling: BTreeSet::new(),
@@ -200,8 +203,7 @@ impl Agent {
     /// Returns the assignment keys to announce to a new session: those held, and those finished but
     /// not yet acknowledged.
     pub fn held_keys(&self) -> Vec<String> {
-        let mut keys: BTreeSet<&str> =
-            self.queue.values().map(|queued| queued.assignment.key.as_str()).collect();
+        let mut keys: BTreeSet<&str> = self.positions.keys().map(String::as_str).collect();
         keys.extend(
             self.running
                 .iter()
@@ -291,20 +293,27 @@ impl Agent {
     fn held(&mut self, key: &str) -> Option<&mut Assignment> {
         let running = self.running.iter_mut().filter(|running| !running.cancelled);
         let running = running.map(|running| &mut running.assignment);
-        let queued = self.queue.values_mut().map(|queued| &mut queued.assignment);
+        let queued = self.positions.get(key).and_then(|position| self.queue.get_mut(position));
+        let queued = queued.map(|queued| &mut queued.assignment);
         running.chain(queued).find(|assignment| assignment.key == key)
     }
 
     fn enqueue(&mut self, priority: TaskPriority, assignment: Assignment, not_before_ms: u64) {
         self.arrivals += 1;
+        self.positions.insert(assignment.key.clone(), (priority, self.arrivals));
         self.queue.insert((priority, self.arrivals), Queued { assignment, not_before_ms });
     }
 
     fn withdrawn(&mut self, key: &str, actions: &mut Vec<Action>) {
-        self.queue.retain(|_, queued| queued.assignment.key != key);
+        if let Some(position) = self.positions.remove(key) {
+            self.queue.remove(&position);
+        }
         self.cancel_if(|running| running.key == key, actions);
-        if self.finished.remove(key) {
-            self.finished_order.retain(|other| other != key);
+        // Assignments are mostly withdrawn in the order in which they finished, so this search is short.
+        if self.finished.remove(key)
+            && let Some(at) = self.finished_order.iter().position(|other| other == key)
+        {
+            self.finished_order.remove(at);
         }
         // Unacknowledged reports are kept, because one of them may be the reason for the
         // withdrawal.
@@ -461,6 +470,7 @@ impl Agent {
         self.queue.retain(|_, queued| {
             let late = late(&queued.assignment);
             if late {
+                self.positions.remove(&queued.assignment.key);
                 actions.push(Action::Log(LogEvent::DeadlinePassed {
                     key: queued.assignment.key.clone(),
                 }));
@@ -528,6 +538,7 @@ impl Agent {
             .find(|(_, queued)| queued.not_before_ms <= now && fits(&queued.assignment.task));
         let next = next.map(|(position, _)| *position);
         if let Some(queued) = next.and_then(|position| self.queue.remove(&position)) {
+            self.positions.remove(&queued.assignment.key);
             actions.push(Action::Run(queued.assignment.clone()));
             self.running.push(Running {
                 assignment: queued.assignment,

@@ -14,9 +14,11 @@ use matrixai_protocol::{
     blocks::{BlockHeader, EQUIVOCATION_WINDOW_MS},
 };
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::ErrorKind,
     path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::sync::mpsc;
@@ -94,6 +96,8 @@ pub(crate) struct Journal {
     commitments: sled::Tree,
     traces: sled::Tree,
     reports: sled::Tree,
+    /// The keys in `reports`. Most reports are never saved, and this set says so without a blocking call.
+    report_keys: Mutex<BTreeSet<Vec<u8>>>,
     blocks: sled::Tree,
     /// A second descriptor of sled's log file for fdatasync, which syncs the file regardless of
     /// which descriptor wrote to it.
@@ -130,8 +134,11 @@ impl Journal {
         let path = dir.join(LOG_FILE);
         let log = File::open(&path).map_err(IdentityError::io("open", &path))?;
         let (open, closed) = mpsc::channel(1);
+        let keys = reports.iter().keys().map(|key| key.map(|key| key.to_vec()));
+        let report_keys = Mutex::new(keys.collect::<Result<_, _>>().map_err(failed("open"))?);
+        let blocks = tree("blocks.1")?;
         Ok((
-            Self { commitments, traces, reports, blocks: tree("blocks.1")?, db, log, _open: open },
+            Self { commitments, traces, reports, report_keys, blocks, db, log, _open: open },
             closed,
         ))
     }
@@ -153,9 +160,9 @@ impl Journal {
         for report in reports {
             let mut value = now_ms().to_be_bytes().to_vec();
             value.extend_from_slice(&report.payload);
-            self.reports
-                .insert(report_key(&report.key, report.part), value)
-                .map_err(failed("write to"))?;
+            let key = report_key(&report.key, report.part);
+            self.reports.insert(&key, value).map_err(failed("write to"))?;
+            self.report_keys().insert(key);
         }
         self.sync()
     }
@@ -212,10 +219,21 @@ impl Journal {
         Ok(reports)
     }
 
+    /// Returns whether a report is stored. This call does not block.
+    pub(crate) fn has_report(&self, key: &str, part: u32) -> bool {
+        self.report_keys().contains(&report_key(key, part))
+    }
+
+    fn report_keys(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
+        self.report_keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Removes an acknowledged report. The removal is not synced, because resending an acknowledged
     /// report is harmless.
     pub(crate) fn forget(&self, key: &str, part: u32) -> Result<(), JournalError> {
-        self.reports.remove(report_key(key, part)).map_err(failed("write to"))?;
+        let key = report_key(key, part);
+        self.report_keys().remove(&key);
+        self.reports.remove(key).map_err(failed("write to"))?;
         Ok(())
     }
 
@@ -232,6 +250,9 @@ impl Journal {
                 let (key, value) = row.map_err(failed("read from"))?;
                 let written = value.first_chunk().map_or(0, |ms| u64::from_be_bytes(*ms));
                 if now.saturating_sub(written) > retention_ms {
+                    if std::ptr::eq(tree, &self.reports) {
+                        self.report_keys().remove(&*key);
+                    }
                     tree.remove(key).map_err(failed("write to"))?;
                 }
             }
@@ -312,6 +333,22 @@ mod tests {
 
     fn report(key: &str, part: u32) -> Report {
         Report { key: key.to_owned(), part, payload: vec![part as u8; 3] }
+    }
+
+    #[test]
+    fn the_journal_knows_which_reports_it_has() {
+        let temp = tempfile::tempdir().unwrap();
+        let journal = Journal::open(temp.path()).unwrap().0;
+        journal.save(None, &[report("array/1", 0), report("array/1", 1)]).unwrap();
+        journal.forget("array/1", 0).unwrap();
+        let parts = |journal: &Journal| [0, 1, 2].map(|part| journal.has_report("array/1", part));
+        assert_eq!(parts(&journal), [false, true, false]);
+        journal.sync().unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        for name in ["conf", LOG_FILE] {
+            fs::copy(temp.path().join(name), copy.path().join(name)).unwrap();
+        }
+        assert_eq!(parts(&Journal::open(copy.path()).unwrap().0), [false, true, false]);
     }
 
     #[test]

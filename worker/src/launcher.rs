@@ -66,8 +66,9 @@ pub(crate) const GUEST: &str = "guest";
 pub(crate) const CONTAINED: &str = "contained";
 pub(crate) const IN_ENGINE: &str = "in-engine";
 
-/// The maximum time for which a finished task's record is buffered while further tasks run.
-const SEND_INTERVAL: Duration = Duration::from_millis(5);
+/// The maximum time for which a finished task's record is buffered while further tasks run. Each
+/// batch wakes the worker, whose queue for this launcher must last longer than this.
+const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Buffered task records are sent to the worker immediately once they reach this many bytes.
 const SEND_BYTES: usize = 64 << 10;
 

@@ -49,6 +49,7 @@ use crate::{
     text::{truncate, without_quotations},
 };
 use failure::Failure;
+use futures::FutureExt as _;
 use job::{Job, PROGRAM, WorkerStart};
 use matrixai_encryption::HashMask;
 use matrixai_proto::v1::{self, command::Kind};
@@ -132,7 +133,8 @@ impl Runners {
             as_nobody: self.env.work_area.as_nobody(),
         };
         let arrays = Arc::clone(&self.arrays);
-        tokio::spawn(async move {
+        let is_array = matches!(assignment.task, Task::Array(_));
+        let mut runner = Box::pin(async move {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
             let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
             let result = match &key {
@@ -154,6 +156,10 @@ impl Runners {
             observed.end(&end);
             job.mailbox.send(Event::Finished { key: assignment.key, end }).await;
         });
+        // Waking another thread costs more than a tiny lease, so a lease runs here until it first waits.
+        if !is_array || runner.as_mut().now_or_never().is_none() {
+            tokio::spawn(runner);
+        }
     }
 
     /// Returns the registry of active array leases and their unstarted tasks.

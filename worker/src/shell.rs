@@ -130,6 +130,9 @@ impl Shell {
     }
 
     fn forget(&self, key: String, part: u32) {
+        if !self.journal.has_report(&key, part) {
+            return;
+        }
         let journal = Arc::clone(&self.journal);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = journal.forget(&key, part) {

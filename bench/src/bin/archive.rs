@@ -8,8 +8,9 @@
 //! million commands and `deflate` is the compression ratio of the first MiB of the first archive
 //! file.
 //!
-//! `--epochs N` instead writes and packs N epochs of one entry each, and measures the time and the
-//! memory that opening such an archive takes. Set `TMPDIR` to a tmpfs, because each epoch is synced.
+//! `--epochs N` instead measures the time and the memory that opening an archive of N epochs takes.
+//! It writes and packs about 120,000 real epochs, and represents the others by placeholder packs. Set
+//! `TMPDIR` to a tmpfs to save time, because each real epoch is synced.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use flate2::{Compression, write::DeflateEncoder};
@@ -24,13 +25,19 @@ use matrixai_proto::{
 };
 use matrixai_state::ids::{AccountId, cluster_id};
 use prost::Message as _;
-use std::{error::Error, io::Write as _, path::Path, sync::Arc, time::Instant};
+use std::{error::Error, fs, io::Write as _, path::Path, sync::Arc, time::Instant};
 
 const START_MS: u64 = 1_900_000_000_000;
 /// The number of log entries in an archive file, which corresponds to an epoch of a few seconds.
 const SEGMENT_ENTRIES: u64 = 1_000;
 /// The size of an envelope with one transfer, in bytes.
 const UNARY_BYTES: usize = 256;
+/// The number of real epochs in `--epochs`. They nearly fill the newest pack, which a start-up scans.
+const REAL_EPOCHS: u64 = 120_000;
+const PACK_BYTES: u64 = 64 << 20;
+const SPAN_EPOCHS: u64 = 1_024;
+/// The epochs in a placeholder pack. Ten years of such packs are 0.8 TB, the log of a billion jobs.
+const PLACEHOLDER_EPOCHS: u64 = 3 * SPAN_EPOCHS;
 
 struct Options {
     commands: u64,
@@ -106,23 +113,52 @@ fn measure_start_up(
     (directory, cluster): (&Path, [u8; 32]),
     epochs: u64,
 ) -> Result<(), Box<dyn Error>> {
-    for epoch in 1..=epochs {
+    let packs = epochs.saturating_sub(REAL_EPOCHS) / PLACEHOLDER_EPOCHS;
+    let skipped = packs * PLACEHOLDER_EPOCHS;
+    for epoch in 1..=epochs - skipped {
         writer.close()?;
+        if epoch == 1 {
+            let head = writer.archive.head();
+            (writer.index, writer.epoch) = (writer.index + skipped, writer.epoch + skipped);
+            writer.archive.skip_to(ArchiveHead { epoch: 1 + skipped, index: writer.index, ..head });
+        }
         while epoch.is_multiple_of(512) && writer.archive.sealed_files().pack()? > 0 {}
     }
     drop(writer);
+    add_placeholders(directory, packs)?;
     let started = Instant::now();
     let archive = Archive::open(Arc::new(OsFiles), directory, cluster)?;
     let open_s = started.elapsed().as_secs_f64();
     let files = archive.sealed_files();
-    if files.missing(1, epochs).is_some() || files.containing(epochs / 2 + 1).is_none() {
+    if files.missing(1, epochs).is_some() || files.get(1).and(files.get(epochs)).is_none() {
         return Err("the archive has lost an epoch".into());
     }
     let memory_mib = matrixai_bench::measure::rss_bytes(std::process::id())? >> 20;
-    println!(
-        "{}",
-        serde_json::json!({ "epochs": epochs, "open_s": open_s, "memory_mib": memory_mib })
-    );
+    let result = serde_json::json!({
+        "epochs": epochs, "placeholder_packs": packs, "open_s": open_s, "memory_mib": memory_mib,
+    });
+    println!("{result}");
+    Ok(())
+}
+
+/// Inserts full packs for the epochs from 2 on before the newest pack. Each is a sparse file with a real
+/// list of spans (`coordinator/src/archive/spans.rs`), which is all that a start-up reads of a full pack.
+fn add_placeholders(directory: &Path, packs: u64) -> Result<(), Box<dyn Error>> {
+    let path = |number: u64| directory.join(format!("{number:010}.pack"));
+    let names = fs::read_dir(directory)?.flatten().map(|entry| entry.file_name());
+    let numbers = names.filter_map(|name| name.to_str()?.strip_suffix(".pack")?.parse().ok());
+    let Some(newest): Option<u64> = numbers.max() else { return Ok(()) };
+    fs::rename(path(newest), path(newest + packs))?;
+    for pack in 0..packs {
+        fs::File::create(path(newest + pack))?.set_len(PACK_BYTES)?;
+        let firsts = (0..PLACEHOLDER_EPOCHS).step_by(SPAN_EPOCHS as usize);
+        let firsts = firsts.map(|offset| 2 + pack * PLACEHOLDER_EPOCHS + offset);
+        let spans = firsts.flat_map(|first| [first, first + SPAN_EPOCHS - 1, 0, PACK_BYTES]);
+        let mut bytes = b"MXspan\0\x01".to_vec();
+        bytes.extend([PACK_BYTES].into_iter().chain(spans).flat_map(u64::to_le_bytes));
+        bytes.extend(matrixai_protocol::sha256(&[&bytes]));
+        fs::write(path(newest + pack).with_extension("spans"), bytes)?;
+    }
     Ok(())
 }
 

@@ -32,6 +32,10 @@ const LARGE_IN_FLIGHT: usize = 16;
 const PUTS_PER_S: f64 = 60_000.0;
 const TXNS_PER_S: f64 = 4_000.0;
 
+/// The load generator shares the cores with the servers, and the system allocator would take a sixth of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Debug, Parser)]
 struct Args {
     /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.

@@ -25,6 +25,8 @@ use std::{
 const OWNER: &str = "owner.key";
 /// The number of jobs that are open at a time.
 const ROUND_JOBS: usize = 10_000;
+/// An upper bound on the jobs that the two workers hold at a time.
+const HELD_JOBS_MAX: usize = 1_000;
 /// The number of times that each query and the restart are timed. The result is the median.
 const QUERY_RUNS: usize = 21;
 const RESTART_RUNS: usize = 5;
@@ -70,6 +72,10 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
             let ids = customer.submit(count, single_task("one", &[])).await?;
             customer.wait_for_all(&ids[ids.len() - 1..]).await?;
             done += count;
+            if done == *total {
+                // The other worker may still hold earlier jobs, which `ps` would list.
+                customer.wait_for_all(&ids[ids.len().saturating_sub(HELD_JOBS_MAX)..]).await?;
+            }
             peak_bytes = peak_bytes.max(rss_bytes(cluster.coordinators[0].pid())?);
         }
         let jobs_per_s = (done - before) as f64 / started.elapsed().as_secs_f64();

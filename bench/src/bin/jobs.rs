@@ -16,7 +16,7 @@ use futures::future::try_join_all;
 use matrixai_bench::{
     Result,
     cli_driver::CliDriver,
-    cluster::{self, LocalCluster},
+    cluster::{self, ADMIN_KEY, LocalCluster},
     customer::{BATCH, Customer, single_task, unix_time},
     measure::{Latencies, cpu_s, median, rounded},
     report::{self, note},
@@ -49,6 +49,9 @@ struct Args {
     rate: f64,
     #[arg(long, default_value_t = 1_000)]
     timed: usize,
+    /// Keep closed jobs in the state, to measure what their retirement costs.
+    #[arg(long)]
+    no_retirement: bool,
     /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -65,6 +68,9 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     cluster.bootstrap().await?;
     let cli = CliDriver::at(&cluster, &program);
     cli.run(OWNER, &["account", "new"], &[])?;
+    if args.no_retirement {
+        cli.run(ADMIN_KEY, &["admin", "retirement", "--count", "1000000", "--bytes", "1GiB"], &[])?;
+    }
     let worker_flags = ["--cores", "1", "--programs", "owner"];
     let workers = (1..=args.workers)
         .map(|number| cli.worker(number, OWNER, &worker_flags))

@@ -26,6 +26,10 @@ const ACCOUNTS: usize = 20_000;
 const MAKERS: usize = 16;
 const ORDERS_PER_ENVELOPE: u32 = 256;
 
+/// The load generator shares the cores with the servers, and the system allocator would take a sixth of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Debug, Parser)]
 struct Args {
     /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.

@@ -35,6 +35,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLED_ENVELOPES_MAX: f64 = 50.0;
 
+/// The load generator shares the cores with the servers, and the system allocator would take a sixth of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Debug, Parser)]
 struct Args {
     /// Number of connected machines.

@@ -253,6 +253,9 @@ impl Runs {
         // Free space is checked before anything is written.
         let bytes = merged.iter().map(|run| run.bytes).sum::<u64>();
         store.check_space(bytes.saturating_add(rows.bytes.len() as u64))?;
+        // Growing the buffer by doubling would touch twice as much memory as the merge needs.
+        rows.bytes.reserve_exact(usize::try_from(bytes).unwrap_or(0));
+        rows.spans.reserve_exact(usize::try_from(count).unwrap_or(0).saturating_sub(rows.len()));
         for run in &merged {
             rows.append(&store.rows(run.file())?)?;
         }

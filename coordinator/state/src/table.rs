@@ -127,6 +127,15 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
 
     /// Inserts a row under a key, and returns the row that it replaced.
     pub fn insert(&mut self, key: K, row: V) -> Option<V> {
+        let replaced = self.place(key, row);
+        if replaced.is_none() {
+            self.fingers.fit(self.len);
+        }
+        replaced
+    }
+
+    /// Inserts a row without enlarging the cache of positions, which is too large for a short-lived copy.
+    fn place(&mut self, key: K, row: V) -> Option<V> {
         if let Some((page, position)) = self.find_cached(&key) {
             return self
                 .write(page)
@@ -148,7 +157,6 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
             }
             Err(position) => {
                 self.len = self.len.saturating_add(1);
-                self.fingers.fit(self.len);
                 let (group, page) = at;
                 // Rows that are appended in key order fill their table pages completely, and the
                 // next row starts a new page.
@@ -158,6 +166,11 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
                 }
                 self.fingers.set(&key, at, position);
                 let rows = &mut self.write(at).rows;
+                if rows.len() == rows.capacity() {
+                    // A page is split at `ROWS + 1` rows, so doubling beyond that would waste memory.
+                    let room = ROWS.saturating_add(1).saturating_sub(rows.len());
+                    rows.reserve_exact(rows.len().min(room));
+                }
                 rows.insert(position, (key, row));
                 let upper = (rows.len() > ROWS).then(|| rows.split_off(rows.len().div_ceil(2)));
                 if position == 0 {
@@ -439,7 +452,7 @@ where
     fn restore_rows(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         for (key, row) in part::decode::<Vec<(K, V)>>(bytes)? {
             if !self.contains(&key) {
-                self.insert(key, row);
+                self.place(key, row);
             }
         }
         Ok(())
@@ -466,10 +479,13 @@ impl<K: Serialize, V: Serialize> Page<K, V> {
     }
 }
 
-/// A table page is cloned only in order to be written, so the clone has no cached hash.
+/// A table page is cloned only in order to be written, so the clone has no cached hash. It has room
+/// for one more row, because an insertion would otherwise copy the rows a second time.
 impl<K: Clone, V: Clone> Clone for Page<K, V> {
     fn clone(&self) -> Self {
-        Self { rows: self.rows.clone(), hash: OnceLock::new() }
+        let mut rows = Vec::with_capacity(self.rows.len().saturating_add(1));
+        rows.extend_from_slice(&self.rows);
+        Self { rows, hash: OnceLock::new() }
     }
 }
 

@@ -42,8 +42,8 @@ impl Fingers {
         );
     }
 
-    /// Grows the cache to suit the number of rows. Views are never inserted into and keep a single
-    /// finger, which keeps them cheap to take.
+    /// Grows the cache to suit the number of rows. Views keep a single finger, even when the rows
+    /// of a record are restored into them, which keeps them cheap.
     pub(super) fn fit(&mut self, rows: u64) {
         let (rows, fingers) = (usize::try_from(rows).unwrap_or(usize::MAX), self.many.len());
         if rows as u64 > SINGLE_FINGER_ROWS_MAX
@@ -53,6 +53,12 @@ impl Fingers {
             let fingers = rows.saturating_mul(4).min(FINGERS_MAX).next_power_of_two();
             self.many = std::iter::repeat_with(AtomicU64::default).take(fingers).collect();
         }
+    }
+
+    /// Returns the number of hash buckets.
+    #[cfg(test)]
+    pub(super) const fn buckets(&self) -> usize {
+        self.many.len()
     }
 
     fn of<K: Hash>(&self, key: &K) -> &AtomicU64 {

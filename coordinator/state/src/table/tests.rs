@@ -100,3 +100,22 @@ fn invalid_pages_are_refused() {
     assert!(table.read_page(&[page(vec![(5, 0)]), vec![0]].concat()).is_err());
     table.read_page(&page(vec![(5, 0)])).unwrap();
 }
+
+#[test]
+fn pages_and_views_take_no_more_memory_than_they_can_use() {
+    let mut table = Table::<u64, u64, 16>::new();
+    let mut views = Vec::new();
+    for number in 0..2_000_u64 {
+        table.insert(number.wrapping_mul(0x9e37_79b9_7f4a_7c15), number);
+        if number % 50 == 0 {
+            views.push(table.clone());
+        }
+    }
+    assert_eq!(table.pages().map(|page| page.rows.capacity()).max(), Some(17));
+
+    let (mut view, mut record) = (table.clone(), Vec::new());
+    part::encode(&vec![(1_u64, 7_u64)], &mut record);
+    view.restore_rows(&record).unwrap();
+    assert_eq!((view.get(&1), view.fingers.buckets()), (Some(&7), 0));
+    assert!(table.fingers.buckets() > 2_000);
+}

@@ -51,8 +51,8 @@ use tokio::{
 /// A launcher's queue holds about this many microseconds of work, up to `AHEAD_MAX` tasks. A
 /// shorter queue would leave it idle, and a longer one would hold tasks that other launchers could
 /// run. Queued tasks are handed back if the running one takes long.
-const AHEAD_US: u64 = 20_000;
-const AHEAD_MAX: u64 = 64;
+const AHEAD_US: u64 = 40_000;
+const AHEAD_MAX: u64 = 128;
 /// The size in bytes of one read from a launcher process.
 const READ_BYTES: usize = 64 << 10;
 /// The time that a container, started as a test, has to report that it is ready.
