@@ -10,4 +10,7 @@ if ! command -v etcd >/dev/null; then
     systemctl disable --now etcd >&2 2>/dev/null || true
 fi
 etcd --version >&2
-exec cargo run --release --quiet --locked -p matrixai-bench --bin etcd -- "$@"
+# Building one package alone would select other features, and compile its dependencies a second time.
+cargo build --release --quiet --locked --workspace --bins
+target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
+exec "$target/release/etcd" "$@"

@@ -1,8 +1,6 @@
 //! A benchmark client that submits array jobs to the leader over gRPC.
 
-use crate::{
-    Result, cluster, cluster::LocalCluster, people::command_id, testbed::LIFE_MS, with_context,
-};
+use crate::{Result, cluster, cluster::LocalCluster, people::command_id, with_context};
 use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
@@ -22,6 +20,8 @@ use tonic::transport::Channel;
 
 /// The number of array job submissions in one signed envelope.
 pub const BATCH: usize = 256;
+/// The lifetime of an envelope, as in the command line. The ledger keeps its outcomes for that long.
+const LIFE_MS: u64 = 300_000;
 /// The number of jobs whose status is queried concurrently.
 const CONCURRENT_QUERIES: usize = 256;
 /// The interval at which a job's status is polled.

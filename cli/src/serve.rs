@@ -76,9 +76,9 @@ pub(crate) fn coordinator(
     }
     let mut config = coordinator_config(args, &flags, ca)?;
     config.prints_tokens = args.access.new_cluster.is_some();
-    if let Err(error) = matrixai_coordinator::memory::disable_purging() {
+    if let Err(error) = matrixai_coordinator::memory::configure_allocator() {
         output::note(&format!(
-            "cannot restart with the allocator set to retain memory: {error}; continuing with \
+            "cannot restart with the allocator's settings: {error}; continuing with \
              lower performance"
         ));
     }

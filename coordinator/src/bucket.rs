@@ -127,7 +127,8 @@ impl OperatorBucket {
     fn check_marker(&self, bucket: &Bucket) -> Result<(), BucketError> {
         bucket.find(&self.key(MARKER))?.map(drop).ok_or_else(|| {
             BucketError::Invalid(format!(
-                "{} does not have this coordinator's objects: check `bucket.url`. If they are lost, \
+                "{} does not have this coordinator's objects: check `bucket.url` and the endpoint, \
+                 and that the bucket exists. Only if the objects are lost for good, \
                  remove the file `{MARKER}` from the data directory and restart the coordinator",
                 self.location
             ))

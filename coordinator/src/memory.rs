@@ -1,38 +1,36 @@
-//! Stops the allocator from returning freed memory to the system. While a snapshot is encoded,
+//! Stops the allocator from using huge pages, which add a quarter to the resident memory
+//! (docs/decisions/0065-resident-memory.md), and from returning freed memory to the system. While a snapshot is encoded,
 //! modified pages are copied on write and freed afterwards. If the allocator returned them, the
 //! next snapshot would pay a page fault and zeroing for each, which would dominate the latency of
 //! the first entry after a view is taken (docs/decisions/0002-snapshots.md).
 
 use std::{hint::black_box, io, os::unix::process::CommandExt as _, process::Command, thread};
 
-/// The environment variable and value that disable purging in mimalloc, which reads it once at
+/// The environment variables that disable purging and huge pages in mimalloc, which reads them once at
 /// process start.
-const NO_PURGE: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "-1");
+const SETTINGS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "-1"), ("MIMALLOC_ALLOW_THP", "0")];
 /// The size of each allocation when memory is reserved, in bytes.
 const BLOCK: usize = 1 << 20;
 /// The size of a virtual memory page in bytes, used as the stride that touches every page of an
 /// allocation.
 const PAGE: usize = 4 << 10;
 
-/// Re-executes this process with allocator purging disabled, unless the variable is already set. If
-/// this fails, the process can continue, only more slowly.
+/// Re-executes this process with those of the allocator's settings that the operator has not set. If
+/// this fails, the process can continue, only more slowly and with more memory.
 ///
 /// # Errors
 /// Fails if the executable cannot be re-executed.
-pub fn disable_purging() -> io::Result<()> {
-    let (name, value) = NO_PURGE;
-    if std::env::var_os(name).is_some() {
+pub fn configure_allocator() -> io::Result<()> {
+    let unset = SETTINGS.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
+    let unset: Vec<_> = unset.collect();
+    if unset.is_empty() {
         return Ok(());
     }
     // The executable's real path and name are used, because process listings would otherwise show
     // "exe".
     let mut args = std::env::args_os();
     let program_name = args.next().unwrap_or_default();
-    Err(Command::new(std::env::current_exe()?)
-        .arg0(program_name)
-        .args(args)
-        .env(name, value)
-        .exec())
+    Err(Command::new(std::env::current_exe()?).arg0(program_name).args(args).envs(unset).exec())
 }
 
 /// Allocates, touches and frees `bytes` bytes on a background thread, so that the memory is already

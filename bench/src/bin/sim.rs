@@ -50,7 +50,7 @@ struct Args {
 fn main() -> ExitCode {
     // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of
     // the run time.
-    if let Err(error) = memory::disable_purging() {
+    if let Err(error) = memory::configure_allocator() {
         eprintln!("cannot re-execute the process with memory retention enabled: {error}");
     }
     let args = match parse(std::env::args().skip(1)) {

@@ -41,7 +41,7 @@ struct Run {
 }
 
 fn main() {
-    memory::disable_purging().expect("memory retention can be enabled, as in a coordinator");
+    memory::configure_allocator().expect("memory retention can be enabled, as in a coordinator");
     let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
         words.nth(1).map_or(default, |word| {

@@ -156,6 +156,29 @@ fn artifacts_exceed_the_local_limit_and_outlast_an_outage() {
 }
 
 #[test]
+fn an_object_that_the_operator_repairs_is_served_again() {
+    let Some(_) = needs::program("weed") else { return };
+    let mut cluster = Cluster::start();
+    let (server, _link) = use_bucket(&mut cluster);
+    let me = Person::new(&cluster, "me");
+    let [(hash, file), _] = [1, 2].map(|seed| {
+        let stored = put(&cluster, &me, seed);
+        wait_for_bytes(&cluster, f64::from(seed) * 3e5);
+        stored
+    });
+    until("the older copy is evicted", || !file.exists());
+    let object = key(&cluster, &file);
+    server.put(&object, vec![0; 300_000]);
+    assert_ne!(me.run("artifact get --to got", &hash).status, 0);
+    server.put(&object, noise(1, 300_000));
+    // The thread that copies this artifact would first delete any unwanted object.
+    put(&cluster, &me, 3);
+    wait_for_bytes(&cluster, 6e5);
+    assert_readable(&me, &hash);
+    wait_for_bytes(&cluster, 9e5);
+}
+
+#[test]
 fn a_deleted_volume_leaves_the_bucket() {
     let Some(_) = needs::program("weed") else { return };
     let mut cluster = Cluster::start();

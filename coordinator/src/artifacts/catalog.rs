@@ -18,6 +18,9 @@ use std::{
 pub(crate) const CATALOG_FILE: &str = "catalog.db";
 /// The `user_version` of a catalog that has replaced the files of earlier releases. It is 0 before.
 pub(super) const VERSION: i64 = 1;
+/// The advice for a catalog that is lost or damaged.
+pub(super) const REMEDY: &str = "Restore the directory from a backup, or move it away so that the \
+                                 other coordinators supply the files";
 const SCHEMA: &str = include_str!("catalog.sql");
 /// The number of connections for queries. Each caches at most 2 MiB.
 const READERS: usize = 4;
@@ -184,7 +187,9 @@ pub(super) fn to_disk_error(path: &Path, error: &rusqlite::Error) -> DiskError {
     if is_full {
         return DiskError::Full { path: root.to_owned(), need: 4_096, free: 0 };
     }
-    DiskError::Catalog { path: path.to_owned(), reason: error.to_string() }
+    let is_damaged = matches!(code, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase));
+    let reason = if is_damaged { format!("{error}. {REMEDY}") } else { error.to_string() };
+    DiskError::Catalog { path: path.to_owned(), reason }
 }
 
 /// Locks a connection, ignoring poisoning, because a panic rolls its transaction back.

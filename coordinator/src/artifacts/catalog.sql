@@ -78,7 +78,9 @@ CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON objects BEGIN
         bucket = bucket - old.size * old.in_bucket;
     DELETE FROM holders WHERE hash = old.hash AND old.area = 0;
     DELETE FROM audiences WHERE hash = old.hash AND NOT EXISTS (SELECT 1 FROM objects WHERE hash = old.hash);
-    INSERT OR IGNORE INTO garbage SELECT old.hash WHERE old.in_bucket;
+    -- The bucket may also hold a corrupt or repaired object of a lost artifact.
+    INSERT OR IGNORE INTO garbage SELECT old.hash
+        WHERE old.in_bucket OR old.area = 0 AND NOT old.has_file AND old.data IS NULL;
 END;
 
 -- An artifact counts once for an account, however many of its jobs hold it.

@@ -153,7 +153,15 @@ impl DiskStore {
     /// Makes sure that a stored artifact is on this disk, which may exceed its limit by `excess` bytes for
     /// that. Returns `false` if the artifact is not stored.
     pub(super) fn restore(&self, hash: &Hash, excess: u64) -> Result<bool, DiskError> {
-        let is_local = || Ok(self.objects.locate(hash)?.map(|of| (of.is_local(), of.size)));
+        let is_local = || match self.objects.locate(hash)? {
+            Some(location) => Ok(Some((location.is_local(), location.size))),
+            // The operator may have repaired the object of a lost artifact.
+            None if self.bucket.is_some() => {
+                let row = self.objects.catalog.read(|catalog| self.objects.row(catalog, hash));
+                row.map(|row| row.map(|row| (row.is_local(), row.size)))
+            }
+            None => Ok(None),
+        };
         if let found @ (None | Some((true, _))) = is_local()? {
             return Ok(found.is_some());
         }

@@ -13,7 +13,7 @@
 
 use super::{
     audiences::{self, Audience, NOBODY},
-    catalog::{self, Area, CATALOG_FILE, Catalog, Failure, signed},
+    catalog::{self, Area, CATALOG_FILE, Catalog, Failure, REMEDY, signed},
     error::DiskError,
     layout::{self, TRANSIENT_DIR},
     quota::{self, Holder},
@@ -45,13 +45,11 @@ pub(super) struct TextFiles {
 /// the catalog is built from them again.
 pub(super) fn open(root: &Path) -> Result<(Catalog, Option<TextFiles>), DiskError> {
     let (path, marker) = (root.join(CATALOG_FILE), root.join(AUDIENCES_FILE));
-    let lost = || {
-        DiskError::Catalog {
+    let lost = || DiskError::Catalog {
         path: path.clone(),
-        reason: "it is missing or empty, so the readers of the stored files are unknown. Restore the \
-                 directory from a backup, or move it away so that the other coordinators supply the files"
-            .to_owned(),
-    }
+        reason: format!(
+            "it is missing or empty, so the readers of the stored files are unknown. {REMEDY}"
+        ),
     };
     if marker.is_dir() && !path.exists() {
         return Err(lost());

@@ -146,13 +146,11 @@ impl Offloader<'_> {
         refusal.map_or(downloaded.map_err(unavailable), Err)
     }
 
-    /// Records that the bucket has no intact copy of an artifact, so that a peer's is fetched.
+    /// Records that the bucket has no intact copy of an artifact, so that a peer's is fetched. The object
+    /// is left alone, because the operator may repair it.
     pub(super) fn forget(self, hash: &Hash) -> Result<(), DiskError> {
         tracing::error!(key = key(hash), "an artifact in the bucket is missing or corrupt");
-        self.objects.catalog.write(|catalog| {
-            catalog.execute("INSERT OR IGNORE INTO garbage VALUES (?1)", [hash])?;
-            self.objects.set(catalog, hash, "in_bucket", 0)
-        })
+        self.objects.catalog.write(|catalog| self.objects.set(catalog, hash, "in_bucket", 0))
     }
 
     fn select(self, query: &str) -> Result<Vec<Hash>, DiskError> {

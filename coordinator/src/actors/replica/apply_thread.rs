@@ -115,11 +115,9 @@ impl ApplyThread {
             // Entries are recorded before any caller is answered, because a caller may immediately
             // request a signature for its result.
             for (entry, decided) in applied.iter().zip(&batch.entries) {
-                self.recent.push(DecidedEntry::new(
-                    entry.index,
-                    entry.data.clone(),
-                    decided.results.clone(),
-                ));
+                let entry =
+                    DecidedEntry::new(entry.index, entry.data.clone(), decided.results.clone());
+                self.recent.push(entry, self.applier.state().tolerates() > 0);
             }
             // The replica is notified first, so that it does not wait for the user-facing indexes
             // and the archive.
