@@ -76,10 +76,10 @@ pub(crate) fn coordinator(
     }
     let mut config = coordinator_config(args, &flags, ca)?;
     config.prints_tokens = args.access.new_cluster.is_some();
-    if let Err(error) = matrixai_coordinator::memory::configure_allocator() {
+    let purge_delay_ms = matrixai_coordinator::memory::PURGE_DELAY_MS;
+    if let Err(error) = matrixai_coordinator::memory::configure_allocator(purge_delay_ms) {
         output::note(&format!(
-            "cannot restart with the allocator's settings: {error}; continuing with \
-             lower performance"
+            "cannot restart with the allocator's settings: {error}; continuing with more memory"
         ));
     }
     if args.exit_with_parent {

@@ -50,7 +50,7 @@ struct Args {
 fn main() -> ExitCode {
     // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of
     // the run time.
-    if let Err(error) = memory::configure_allocator() {
+    if let Err(error) = memory::configure_allocator(-1) {
         eprintln!("cannot re-execute the process with memory retention enabled: {error}");
     }
     let args = match parse(std::env::args().skip(1)) {

@@ -8,8 +8,7 @@
 //! snapshot is loaded and must have the same state root.
 //!
 //! The slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow down
-//! every later entry, and releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises the slowest entry to
-//! 28 ms.
+//! every later entry, and keeping freed memory (`MIMALLOC_PURGE_DELAY=-1`) saves its page faults.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -41,7 +40,8 @@ struct Run {
 }
 
 fn main() {
-    memory::configure_allocator().expect("memory retention can be enabled, as in a coordinator");
+    memory::configure_allocator(memory::PURGE_DELAY_MS)
+        .expect("the allocator can be configured as in a coordinator");
     let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
         words.nth(1).map_or(default, |word| {

@@ -13,7 +13,6 @@ use crate::{
     findings,
     hearings::Hearing,
     join::JoinRecord,
-    memory,
     quorum::{NodeView, Peer},
     records::{RecordStore, repair},
     referee::Referee,
@@ -65,7 +64,6 @@ pub(super) fn start_member(
         newest.as_ref().and_then(|newest| SnapshotRef::decode(&newest.data))
     {
         tracing::info!(index, bytes, "restored the state from this coordinator's own snapshot");
-        memory::reserve(bytes);
     }
     let config = NodeConfig::new(node, u64::from_le_bytes(random()?));
     let mut gate = certification::gate_config(

@@ -102,7 +102,8 @@ impl StoredOutcomes {
         }
         let mut bytes = Vec::new();
         part::encode(&runs, &mut bytes);
-        StoredOutcomes::Runs(bytes.into())
+        // The allocator would shrink the buffer in place, and keep its spare capacity.
+        StoredOutcomes::Runs(bytes.as_slice().into())
     }
 
     /// Decodes the stored outcomes of an envelope's commands. The details of refusals are not
