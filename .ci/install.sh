@@ -9,7 +9,7 @@ system_packages=(
     clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
-    numpy pandas polars pyarrow safetensors ruff==0.17.8 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.8
+    numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
     PyYAML types-PyYAML cryptography grpcio grpcio-tools types-grpcio types-protobuf
 )
 

@@ -1,7 +1,7 @@
 # Compiles MatrixAI and builds the same image as deploy/image.sh. The context is the repository's root:
 #
 #   docker build --file deploy/Dockerfile --tag localhost/matrixai:latest .
-ARG BUILD_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG BUILD_IMAGE=docker.io/library/rust:1.100-bookworm
 
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /source

@@ -72,7 +72,7 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-      args: {BUILD_IMAGE: "${MATRIXAI_BUILD_IMAGE:-docker.io/library/rust:1.95-bookworm}"}
+      args: {BUILD_IMAGE: "${MATRIXAI_BUILD_IMAGE:-docker.io/library/rust:1.100-bookworm}"}
     command: [certificates]
     depends_on: {tools: {condition: service_completed_successfully}}
 

@@ -113,7 +113,8 @@ pub(crate) fn falsify_weights(path: &std::path::Path) {
     // finite. It fits in one aligned load, so even a check that runs during the write gets the same checksum.
     const MASK: [u8; 8] = [0x3f, 0x80, 0x5e, 0x80, 0x8d, 0x00, 0xfd, 0x80];
     let (mut falsified, other) = (fs::read(path).unwrap(), random_model(2));
-    for (bytes, other) in falsified.chunks_exact_mut(8).zip(other.chunks_exact(8)) {
+    for (bytes, other) in falsified.as_chunks_mut::<8>().0.iter_mut().zip(other.as_chunks::<8>().0)
+    {
         // The header is equal in both models, and the holes of a sparse file are zero.
         let mut words = bytes.chunks(4).zip(other.chunks(4));
         if words.all(|(word, other)| word != other && word != [0; 4]) {

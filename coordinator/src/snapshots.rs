@@ -72,7 +72,7 @@ pub struct SnapshotRef {
 impl SnapshotRef {
     /// Encodes this reference to a snapshot file for use in Raft messages.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("plain data always encodes")
+        postcard::to_vec(self).expect("plain data always encodes")
     }
 
     /// Decodes the bytes produced by [`SnapshotRef::encode`].
@@ -356,5 +356,5 @@ pub(crate) fn load_with(
 }
 
 fn encoded(header: &SnapshotHeader) -> Vec<u8> {
-    postcard::to_allocvec(header).expect("plain data always encodes")
+    postcard::to_vec(header).expect("plain data always encodes")
 }

@@ -137,8 +137,8 @@ fn split<T>(first: u64, out: &mut [T], block: usize) -> (&mut [T], &mut [T], u64
 #[inline]
 pub(crate) fn to_bytes(block: [u32; BLOCK_WORDS]) -> [i8; BLOCK_BYTES] {
     let mut bytes = [0; BLOCK_BYTES];
-    for (four, word) in bytes.chunks_exact_mut(4).zip(block) {
-        four.copy_from_slice(&word.to_le_bytes().map(|b| b as i8));
+    for (four, word) in bytes.as_chunks_mut().0.iter_mut().zip(block) {
+        *four = word.to_le_bytes().map(u8::cast_signed);
     }
     bytes
 }

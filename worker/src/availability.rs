@@ -221,7 +221,7 @@ pub(crate) fn celsius() -> Option<u32> {
 
 /// Returns the minutes since midnight in local time.
 fn minute_of_day() -> u16 {
-    let now = jiff::Zoned::now();
+    let now = jiff::ZonedDateTime::now();
     u16::try_from(i32::from(now.hour()) * 60 + i32::from(now.minute())).unwrap_or(0)
 }
 

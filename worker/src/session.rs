@@ -125,7 +125,7 @@ impl Session<'_> {
         let mut failures = 0;
         // Log each distinct error once instead of on every attempt.
         let mut last_error = String::new();
-        for index in 0.. {
+        for index in 0..=usize::MAX {
             let mut welcomed = false;
             let coordinator = self.coordinators.at(index);
             let error = self.run_once(&coordinator, &mut welcomed).await;

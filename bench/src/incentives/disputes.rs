@@ -63,7 +63,7 @@ impl Tally {
         self.loss.add(result.loss);
         self.discarded += result.discarded;
         self.best_gain = self.best_gain.max(Some(result.gain));
-        let in_dispute = Some(result.gain).filter(|_| result.has_played);
+        let in_dispute = result.has_played.then_some(result.gain);
         self.best_gain_in_dispute = self.best_gain_in_dispute.max(in_dispute);
         self.frozen += result.frozen;
         self.restored += result.restored;

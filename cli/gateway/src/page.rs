@@ -24,7 +24,7 @@ pub(crate) fn render(
     status: &GatewayStatus,
     days: &[DayUsage],
 ) -> String {
-    let own = Some(viewer.name.as_str()).filter(|_| !viewer.is_admin);
+    let own = (!viewer.is_admin).then_some(viewer.name.as_str());
     let is_visible = |model: &&ModelEntry| viewer.is_admin || viewer.may_use(model);
     let models = models_table(settings.models.iter().filter(is_visible), status);
     let keys = settings.keys.iter().filter(|key| own.is_none_or(|own| key.name == own));

@@ -81,7 +81,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
             if is_batch_directory(&args.out) && !args.market.plan {
                 batch.save()?;
                 let before = run.latest_job(&batch).await?;
-                let following = Some(&progress as &dyn Fn(&Batch)).filter(|_| !args.detach);
+                let following = (!args.detach).then_some(&progress as &dyn Fn(&Batch));
                 if until_interrupted(run.catch_up(&mut batch, following)).await?
                     || only_collects(args)
                 {

@@ -48,7 +48,10 @@ fn secrets(cluster: &Cluster, files: &[&str]) -> Vec<(String, Vec<u8>)> {
         let is_varied = |piece: &&[u8]| std::collections::BTreeSet::from_iter(*piece).len() > 16;
         all.extend(
             bytes[bytes.len() / 2..]
-                .chunks_exact(32)
+                .as_chunks::<32>()
+                .0
+                .iter()
+                .map(<[u8; 32]>::as_slice)
                 .find(is_varied)
                 .map(|piece| (format!("piece of {name}"), piece.into())),
         );

@@ -137,7 +137,9 @@ impl Corner {
     fn pairs_p(&self) -> f64 {
         let mut numbers = self.numbers.clone();
         Draw::new(&sha256(&[b"MatrixAI/PoT/pairs/v1"]), 0).shuffle(&mut numbers);
-        libm::erfc(products_z(numbers.chunks_exact(2)).abs() / SQRT_2)
+        libm::erfc(
+            products_z(numbers.as_chunks::<2>().0.iter().map(|pair| &pair[..])).abs() / SQRT_2,
+        )
     }
 
     /// Returns the Marchenko–Pastur edge, the limit of the largest singular value for independent

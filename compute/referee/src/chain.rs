@@ -2,7 +2,7 @@
 //! a file is bisected. Nobody can find a second state and piece that lead to a given state.
 
 use matrixai_protocol::Hash;
-use sha2::digest::generic_array::GenericArray;
+use sha2::block_api::compress256;
 
 const BLOCK_BYTES: usize = 64;
 const INITIAL: [u32; 8] = [
@@ -40,10 +40,8 @@ impl Chain {
         self.tail.extend_from_slice(head);
         if let Some(block) = self.tail.first_chunk() {
             let (blocks, tail) = rest.as_chunks::<BLOCK_BYTES>();
-            for block in [block].into_iter().chain(blocks) {
-                let block = std::slice::from_ref(GenericArray::from_slice(block));
-                sha2::compress256(&mut self.words, block);
-            }
+            compress256(&mut self.words, &[*block]);
+            compress256(&mut self.words, blocks);
             self.tail = tail.to_vec();
         }
     }

@@ -33,8 +33,15 @@ pub(crate) fn last(text: &str) -> Option<String> {
     let (lead, magnitude) =
         quotient(&text[..start], &magnitude).unwrap_or((&text[..start], magnitude));
     let before = lead.trim_end_matches(['$', '€', '£']).strip_suffix(['-', '−']);
-    let is_negative = before.is_some_and(|before| !before.ends_with(char::is_alphanumeric));
+    let is_negative = before.is_some_and(|before| !before.ends_with(is_alphanumeric));
     Some(if is_negative && !magnitude.is_empty() { format!("-{magnitude}") } else { magnitude })
+}
+
+/// Returns whether a character is a letter or a digit in Unicode 17, with which this reward was released.
+/// The standard library follows later versions, so their additions are excluded.
+fn is_alphanumeric(character: char) -> bool {
+    let is_newer = matches!(u32::from(character), 0x558 | 0x58b..=0x58c | 0x5c8..=0x5c9 | 0x208f | 0x209d..=0x209f | 0xa7dd | 0xa7e2 | 0xab6c..=0xab6d | 0x107bb..=0x107bf | 0x10ecb..=0x10ecd | 0x10ed9..=0x10eee | 0x10ef3 | 0x10ef5 | 0x10ef7..=0x10ef8 | 0x11b0a | 0x11df0..=0x11df1 | 0x1246f | 0x12475..=0x1247f | 0x12550..=0x12686 | 0x18cd6..=0x18cda | 0x18d1f..=0x18d20 | 0x18e00..=0x19191 | 0x191a0..=0x191d2 | 0x1b123..=0x1b128 | 0x1b168 | 0x1d6a6 | 0x1df1f..=0x1df24 | 0x1df2b..=0x1df81 | 0x1df90..=0x1df96 | 0x1dfcd..=0x1dfff | 0x2b81e | 0x3d000..=0x3fc3f);
+    character.is_alphanumeric() && !is_newer
 }
 
 /// If a number is the denominator of `A/B` or `\frac{A}{B}`, returns the text before that fraction, and the
@@ -53,7 +60,15 @@ fn quotient<'a>(before: &'a str, denominator: &str) -> Option<(&'a str, String)>
 
 #[cfg(test)]
 mod tests {
-    use super::last;
+    use super::{is_alphanumeric, last};
+
+    #[test]
+    fn letters_do_not_depend_on_the_compiler() {
+        let letters = (char::MIN..=char::MAX).filter(|of| is_alphanumeric(*of));
+        assert_eq!(letters.count(), 149_106, "exclude the additions of this Unicode version");
+        assert_eq!(last("é-5").as_deref(), Some("5"));
+        assert_eq!(last("\u{558}-5").as_deref(), Some("-5"));
+    }
 
     #[test]
     fn a_fraction_is_one_number() {

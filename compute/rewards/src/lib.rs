@@ -136,7 +136,7 @@ impl Rewards {
 
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.list).expect("a list of plain values has an encoding")
+        postcard::to_vec(&self.list).expect("a list of plain values has an encoding")
     }
 
     #[must_use]

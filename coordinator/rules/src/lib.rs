@@ -40,7 +40,7 @@ impl Module {
     /// no state is loaded.
     fn query<T: Serialize>(&mut self, query: impl FnOnce(&State, &[u8]) -> T) -> *const u8 {
         let answer = self.state.as_ref().map(|state| query(state, &self.input));
-        let output = answer.and_then(|answer| postcard::to_allocvec(&answer).ok());
+        let output = answer.and_then(|answer| postcard::to_vec(&answer).ok());
         self.set_output(output.unwrap_or_default())
     }
 }
@@ -136,7 +136,7 @@ pub extern "C" fn apply(index: u64) -> *const u8 {
             burned: state.burned().units(),
             movements: applied.movements.iter().map(line).collect(),
         };
-        module.set_output(postcard::to_allocvec(&answer).unwrap_or_default())
+        module.set_output(postcard::to_vec(&answer).unwrap_or_default())
     })
 }
 
@@ -220,7 +220,7 @@ fn line(movement: &Movement) -> Line {
         held_change: movement.held_change,
         balance: movement.balance.units(),
         held: movement.held.units(),
-        reference: postcard::to_allocvec(&movement.reference).unwrap_or_default(),
+        reference: postcard::to_vec(&movement.reference).unwrap_or_default(),
         memo: movement.memo.as_deref().map(str::to_owned),
     }
 }

@@ -59,7 +59,7 @@ impl Released {
 
 fn write(path: &Path, header: &SnapshotHeader, chunks: Vec<Vec<u8>>) {
     let mut writer = FrameWriter::create(&OsFiles, path).unwrap();
-    writer.frame(&postcard::to_allocvec(header).unwrap()).unwrap();
+    writer.frame(&postcard::to_vec(header).unwrap()).unwrap();
     chunks.iter().for_each(|chunk| writer.frame(chunk).unwrap());
     writer.finish().unwrap();
 }

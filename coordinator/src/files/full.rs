@@ -44,7 +44,7 @@ impl AppendFile for FaultyFile {
         if self
             .0
             .1
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
             .is_ok()
         {
             let detail = "input/output error".to_owned();

@@ -95,7 +95,7 @@ fn end_at(store: &Store, meta: Meta, (index, movements): (u64, u64)) -> Result<(
         false => meta.complete_from.min(index.saturating_add(1)),
     };
     let meta = Meta { sequence: movements, complete_from, ..meta };
-    let bytes = postcard::to_allocvec(&meta).map_err(|error| error.to_string())?;
+    let bytes = postcard::to_vec(&meta).map_err(|error| error.to_string())?;
     store.write_metadata(&bytes).map_err(|error| error.to_string())
 }
 

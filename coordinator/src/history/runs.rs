@@ -108,8 +108,7 @@ impl Rows {
             reference: movement.reference,
             memo: movement.memo.as_deref().unwrap_or_default(),
         };
-        self.bytes =
-            postcard::to_extend(&body, std::mem::take(&mut self.bytes)).map_err(malformed)?;
+        postcard::to_extend(&body, &mut self.bytes).map_err(malformed)?;
         let end = self.bytes.len();
         let length = u32::try_from(end - start - HEAD_BYTES)
             .map_err(|error| StoreError::Format(error.to_string()))?;
@@ -498,8 +497,7 @@ fn record(span: RowSpan, body: &[u8]) -> Result<MovementRecord, StoreError> {
     })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the function is passed to map_err")]
-fn malformed(error: postcard::Error) -> StoreError {
+fn malformed(error: impl std::fmt::Display) -> StoreError {
     StoreError::Format(error.to_string())
 }
 

@@ -59,7 +59,7 @@ impl SharedIndex {
     /// hold [`Self::lock_for_writing`].
     pub(super) fn commit(&self, meta: Meta, replaced: &[u64]) -> Result<(), StoreError> {
         self.store.write_metadata(
-            &postcard::to_allocvec(&meta).map_err(|error| StoreError::Format(error.to_string()))?,
+            &postcard::to_vec(&meta).map_err(|error| StoreError::Format(error.to_string()))?,
         )?;
         let complete_from = meta.complete_from;
         // Acquiring the write lock guarantees that no statement is still reading the replaced runs.

@@ -183,8 +183,8 @@ impl Index {
         let runs = after.runs.iter().map(|run| run.info).collect();
         let manifest =
             Manifest { format: FORMAT, history: self.history, tiles: after.tiles.clone(), runs };
-        let body = postcard::to_allocvec(&manifest)
-            .map_err(|error| RecordError::Damaged(error.to_string()))?;
+        let body =
+            postcard::to_vec(&manifest).map_err(|error| RecordError::Damaged(error.to_string()))?;
         let unfinished = self.dir.join(format!("{MANIFEST}{UNFINISHED}"));
         let mut file = self.files.create(&unfinished)?;
         file.append(&[&checksum(&[&body])[..], &body].concat())?;

@@ -130,7 +130,7 @@ mod tests {
         let stored: Vec<String> = CloseReason::ALL
             .into_iter()
             .map(|reason| {
-                let bytes = postcard::to_allocvec(&reason).unwrap();
+                let bytes = postcard::to_vec(&reason).unwrap();
                 format!("{} {} {}", hex::encode(bytes), reason.as_str(), reason.fault().as_str())
             })
             .collect();

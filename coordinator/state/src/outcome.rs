@@ -483,7 +483,7 @@ mod tests {
             "the training job's specification is invalid: batch is 0, must be 1 to 1024"
         );
         assert_eq!(refusal, Refusal::BadSpec(Detail::default()));
-        let stored = |refusal: &Refusal| postcard::to_allocvec(refusal).ok();
+        let stored = |refusal: &Refusal| postcard::to_vec(refusal).ok();
         assert_eq!(stored(&refusal), stored(&Refusal::BadSpec(Detail::default())));
     }
 }

@@ -17,12 +17,6 @@ impl BadPage {
     }
 }
 
-impl From<postcard::Error> for BadPage {
-    fn from(error: postcard::Error) -> Self {
-        Self(error.to_string())
-    }
-}
-
 /// The position of an iteration over the pages of rows that make up one part of the state, such as
 /// a table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -166,14 +160,12 @@ pub(crate) use subsystem;
 
 /// Appends the postcard encoding of a value.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
-    let bytes = std::mem::take(out);
-    *out = postcard::to_extend(value, bytes)
-        .expect("rows are plain data, which postcard always encodes");
+    postcard::to_extend(value, out).expect("rows are plain data, which postcard always encodes");
 }
 
 /// Decodes a postcard value that must consume all of the bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BadPage> {
-    match postcard::take_from_bytes(bytes)? {
+    match postcard::take_from_bytes(bytes).map_err(|error| BadPage(error.to_string()))? {
         (value, []) => Ok(value),
         _ => Err(BadPage::new("bytes are left over")),
     }

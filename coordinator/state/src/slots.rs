@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn invalid_pages_are_refused() {
-        let page = |slots: Vec<Slot<u64>>| postcard::to_allocvec(&slots).unwrap();
+        let page = |slots: Vec<Slot<u64>>| postcard::to_vec(&slots).unwrap();
         let mut slots: Slots<u64> = Slots::empty(HashKey::default());
         for bad in [vec![], vec![Slot::Row(1); PAGE + 1]] {
             assert!(slots.read_page(&page(bad)).is_err());

@@ -124,7 +124,7 @@ fn with_features(mut spec: v1::TrainingSpec) -> v1::TrainingSpec {
 fn decoder_without_features_keeps_its_stored_bytes() {
     let bytes = [1, 64, 16, 32, 1, 2, 2, 16, 64, 0x80, 0xad, 0xe2, 0x04, 0x90, 0x4e, 0, 1];
     let decoder = decoder_of(&spec(1, 1, 0));
-    assert_eq!(postcard::to_allocvec(&decoder).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(&decoder).unwrap(), bytes);
     assert_eq!(postcard::from_bytes::<Decoder>(&bytes).unwrap(), decoder);
     let wire = v1::Decoder::from(&decoder);
     assert_eq!((wire.family.as_str(), wire.features), ("llama", None));
@@ -133,7 +133,7 @@ fn decoder_without_features_keeps_its_stored_bytes() {
 #[test]
 fn decoder_features_are_stored_and_cannot_be_ignored() {
     let decoder = decoder_of(&with_features(spec(1, 1, 0)));
-    let bytes = postcard::to_allocvec(&decoder).unwrap();
+    let bytes = postcard::to_vec(&decoder).unwrap();
     assert_eq!(postcard::from_bytes::<Decoder>(&bytes).unwrap(), decoder);
     // An earlier release sees the message without its features.
     let wire = v1::Decoder::from(&decoder);
@@ -180,7 +180,7 @@ fn training_options_are_stored_and_cannot_be_ignored() {
     let in_rounds = changed(spec(1, 1, 0), |language| language.options = options);
     assert!(in_rounds.validate().unwrap_err().to_string().contains("int8 applies only to LoRA"));
     for spec in [in_rounds.clone(), in_rounds.step_synchronous(true, 16)] {
-        let bytes = postcard::to_allocvec(&spec).unwrap();
+        let bytes = postcard::to_vec(&spec).unwrap();
         assert_eq!(postcard::from_bytes::<TrainingSpec>(&bytes).unwrap(), spec);
         let mut wire = v1::TrainingSpec::from(&spec);
         assert_eq!(TrainingSpec::try_from(wire.clone()).unwrap(), spec);

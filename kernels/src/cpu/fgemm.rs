@@ -108,7 +108,9 @@ fn pack_rows(
         for from in (0..k).step_by(PIECE) {
             let piece = &mut piece[..PIECE.min(k - from)];
             tensor.floats(((first + row) * k + from) as u64, piece);
-            for (slot, &value) in tile[from * TILE_M..].chunks_exact_mut(TILE_M).zip(piece.iter()) {
+            for (slot, &value) in
+                tile[from * TILE_M..].as_chunks_mut::<TILE_M>().0.iter_mut().zip(piece.iter())
+            {
                 slot[lane] = value;
             }
             ticker.record_ops(4 * piece.len() as u64 * OPS_PER_FILLED_BYTE)?;
@@ -158,7 +160,7 @@ fn micro_kernel<const FMA: bool>(
     b: &[f32],
     mut accumulators: [[f32; TILE_N]; TILE_M],
 ) -> [[f32; TILE_N]; TILE_M] {
-    for (a, b) in a.chunks_exact(TILE_M).zip(b.chunks_exact(TILE_N)) {
+    for (a, b) in a.as_chunks::<TILE_M>().0.iter().zip(b.as_chunks::<TILE_N>().0) {
         for (row, &a) in accumulators.iter_mut().zip(a) {
             for (accumulator, &b) in row.iter_mut().zip(b) {
                 *accumulator = if FMA { a.mul_add(b, *accumulator) } else { *accumulator + a * b };

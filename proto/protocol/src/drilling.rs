@@ -341,8 +341,8 @@ impl Workload {
         header[..16].copy_from_slice(HEADER_TAG);
         header[16..24].copy_from_slice(&self.kernel.tag());
         header[24..56].copy_from_slice(seed);
-        for (slot, param) in header[56..].chunks_exact_mut(4).zip(self.params) {
-            slot.copy_from_slice(&param.to_le_bytes());
+        for (slot, param) in header[56..].as_chunks_mut().0.iter_mut().zip(self.params) {
+            *slot = param.to_le_bytes();
         }
         header
     }

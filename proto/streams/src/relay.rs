@@ -14,7 +14,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use iroh_relay::{
-    http::RELAY_PROBE_PATH,
+    http::RELAY_PROBE_RELATIVE_PATH,
     server::{
         QuicConfig, Server, ServerConfig,
         http_server::{BytesBody, HyperError, RelayServiceWithNotify},
@@ -213,7 +213,7 @@ impl Service<Request<Incoming>> for Router {
                 .call(request);
         }
         let mut response = Response::new(Box::new(String::new()) as BytesBody);
-        if request.uri().path() != RELAY_PROBE_PATH {
+        if request.uri().path().strip_prefix('/') != Some(RELAY_PROBE_RELATIVE_PATH) {
             *response.status_mut() = StatusCode::UNAUTHORIZED;
         }
         ready(Ok(response))

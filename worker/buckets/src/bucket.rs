@@ -300,7 +300,10 @@ impl Bucket {
         }
         let listed =
             self.inner.complete_multipart_upload(None, key, id, etags.iter().map(String::as_str));
-        let list = UploadBody::Bytes(listed.body().into_bytes());
+        let list = listed.body().map_err(|error| {
+            BucketError::Invalid(format!("the bucket has sent an invalid ETag: {error}"))
+        })?;
+        let list = UploadBody::Bytes(list.into_bytes());
         let response =
             self.request(key, Method::POST, Some((&list, 0..list.bytes())), |credentials| {
                 let etags = etags.iter().map(String::as_str);

@@ -80,7 +80,8 @@ pub(super) fn kill_tree(
     kill_process_group(child, Signal::KILL).ok();
     let mut peak_kib = 0;
     if status.is_none()
-        && let Ok(used) = process.wait4()
+        && waitid(WaitId::Pid(child), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).is_ok()
+        && let Ok(Some(used)) = process.try_wait4()
     {
         (status, peak_kib) = (Some(used.status), used.rusage.maxrss >> 10);
     }
@@ -179,7 +180,7 @@ mod tests {
 
     #[test]
     fn reaping_orphans_preserves_an_exited_tasks_memory_usage() {
-        let mut process = std::process::Command::new("true").spawn().expect("`true` starts");
+        let process = std::process::Command::new("true").spawn().expect("`true` starts");
         let child = Pid::from_child(&process);
         waitid(WaitId::Pid(child), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).expect("it ends");
         reap_orphans(child);

@@ -413,7 +413,7 @@ impl TaskExecutor {
             if exited && !termination.has_started() {
                 break;
             }
-            if exited && let Ok(used) = process.wait4() {
+            if exited && let Ok(Some(used)) = process.try_wait4() {
                 (status, peak_kib) = (Some(used.status), peak_kib.max(used.rusage.maxrss >> 10));
             }
             if out {

@@ -211,7 +211,8 @@ async fn run_in_background<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let permit = job.env.compute.acquire_background().await;
     let throttled = permit.run(&job.cancel, move |pacer| {
-        Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed())
+        let result = work(&mut || pacer.proceed());
+        pacer.proceed().then_some(result)
     });
     throttled.await?.0.map_err(Failure::BadData)
 }

@@ -71,7 +71,7 @@ impl DisputeChecker {
                 "job.dispute_ended" => state.disputes_in(job).for_each(|row| {
                     let was_pending =
                         first.before.dispute(row.id).is_none_or(|of| of.verdict.is_none());
-                    count_cases(state, Some(row).filter(|_| was_pending), coverage);
+                    count_cases(state, was_pending.then_some(row), coverage);
                 }),
                 "job.settled" => {
                     let spec = state.job(job).map(|row| &row.spec);

@@ -51,7 +51,7 @@ impl ChargedBytes {
     pub(super) fn reserve(&mut self, count: usize) -> ApiResult<()> {
         let capacity = self.quota.capacity;
         let add = |used: usize| used.checked_add(count).filter(|used| *used <= capacity);
-        self.quota.used.fetch_update(Relaxed, Relaxed, add).map_err(|_| {
+        self.quota.used.try_update(Relaxed, Relaxed, add).map_err(|_| {
             let message = format!(
                 "The server's files may have {capacity} bytes in all, and there is no room left. \
                  Delete the files that you no longer need."

@@ -136,7 +136,7 @@ fn buffers(call: &mut Call<'_, '_>, iovecs: u32, count: u32) -> CallResult<Buffe
     ensure(count <= VECTOR_MAX, Errno::Inval)?;
     call.meter.charge(fuel::ITEM * u64::from(count))?;
     let mut buffers = Buffers { ranges: Vec::with_capacity(count as usize), total: 0 };
-    for iovec in call.memory.bytes(iovecs, 8 * count as usize)?.chunks_exact(8) {
+    for iovec in call.memory.bytes(iovecs, 8 * count as usize)?.as_chunks::<8>().0 {
         let [address, length]: [u32; 2] = bytemuck::pod_read_unaligned(iovec);
         buffers.ranges.push(call.memory.range(address, length as usize)?);
         buffers.total += length as usize;

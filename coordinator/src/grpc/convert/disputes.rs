@@ -75,7 +75,7 @@ pub(super) fn forfeiture(state: &State, job: &JobRow, machine: MachineId) -> Str
     let silent_against = state.disputes_in(job.id).find_map(|row| {
         let side = row.side_of(Player::Machine(machine))?;
         let has_lost = !row.rounds.is_empty() && row.verdict?.is_against(side);
-        Some(row.party(side.other())?.player).filter(|_| has_lost)
+        has_lost.then_some(row.party(side.other())?.player)
     });
     let is_suspended = state.machine(machine).is_some_and(|row| row.proven_wrong());
     let reason = match silent_against {

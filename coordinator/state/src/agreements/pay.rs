@@ -132,9 +132,7 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     match window_ms {
         Some(window_ms) => {
             let due_ms = ctx.now_ms.saturating_add(window_ms);
-            change(state, agreement, |row| {
-                row.pay_ms = Some(due_ms).filter(|_| !row.locked.is_zero())
-            });
+            change(state, agreement, |row| row.pay_ms = (!row.locked.is_zero()).then_some(due_ms));
         }
         None => pay_all(state, ctx, agreement, source),
     }

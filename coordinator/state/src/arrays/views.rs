@@ -518,7 +518,7 @@ fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
     {
         let [wanted, has] =
             [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
-        let memory = Some(("MiB of memory", wanted, has)).filter(|_| has < wanted);
+        let memory = (has < wanted).then_some(("MiB of memory", wanted, has));
         let named = needs.spec.form.lacks(&capacity.room);
         for (what, wanted, has) in
             named.map(|(what, wanted, has)| (what, wanted.into(), has.into())).chain(memory)

@@ -149,7 +149,7 @@ fn void_moves(state: &mut State, ctx: &mut Context, mut row: DisputeRow, against
         party.clock_ms = party.clock_ms.saturating_sub(MISSING_PENALTY_MS);
         // A former winner could otherwise use up the hearings that the silent party needs.
         let is_out = party.clock_ms == 0 || row.verdict.is_some();
-        exhausted = Some(side).filter(|_| is_out && !party.is_silent).or(exhausted);
+        exhausted = (is_out && !party.is_silent).then_some(side).or(exhausted);
     }
     match exhausted {
         Some(side) => verdicts::on_silence(state, ctx, row, side),

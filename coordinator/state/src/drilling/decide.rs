@@ -36,7 +36,7 @@ impl UnitRow {
         machine: MachineId,
         attempt: u32,
     ) -> (u64, Timer) {
-        let bytes = Some(self.workload.memory_bytes()).filter(|_| self.workload.measures_memory());
+        let bytes = self.workload.measures_memory().then(|| self.workload.memory_bytes());
         let filling_ms = bytes.unwrap_or(0).div_ceil(FILLED_PER_MS);
         let due_ms = granted_ms.saturating_add(DRILL_MS_MAX).saturating_add(filling_ms);
         (due_ms, Timer::Drill { unit: self.id, machine, attempt })

@@ -90,7 +90,7 @@ fn a_clone_shares_all_pages_but_the_written_one() {
 
 #[test]
 fn invalid_pages_are_refused() {
-    let page = |rows: Vec<(u16, u32)>| postcard::to_allocvec(&rows).unwrap();
+    let page = |rows: Vec<(u16, u32)>| postcard::to_vec(&rows).unwrap();
     let mut table = Small::new();
     for bad in [vec![], vec![(1, 0), (1, 0)], vec![(2, 0), (1, 0)], vec![(0, 0); 5]] {
         assert!(table.read_page(&page(bad)).is_err());

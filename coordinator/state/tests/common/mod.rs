@@ -264,7 +264,7 @@ impl World {
         options: &EnvelopeOptions,
     ) -> Vec<u8> {
         self.next_id += 1;
-        let id = options.id.map_or(self.next_id + 1_000_000, |id| id);
+        let id = options.id.unwrap_or(self.next_id + 1_000_000);
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&id.to_le_bytes());
         let commands = match options.no_commands {

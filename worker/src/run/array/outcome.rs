@@ -7,7 +7,7 @@ use matrixai_protocol::{array::TaskResult, sha256};
 /// Appends a message from the worker to a task's standard error.
 pub(super) fn append_stderr(record: &mut v1::TaskRecord, line: &str) {
     record.stderr_bytes += line.len() as u64 + 1;
-    record.stderr.extend(line.bytes().chain([b'\n']));
+    record.stderr.extend(line.bytes().chain(*b"\n"));
 }
 
 pub(super) fn succeeded(task: &v1::TaskRecord) -> bool {
