@@ -36,7 +36,7 @@ install_nextest() {
 forget_other_checkout() {
     local previous
     previous=$(cat "$target/checkout" 2> /dev/null) || previous=$PWD
-    [ "$PWD" = "$previous" ] || rm -rf "$target"/*/.fingerprint/matrixai-*
+    [ "$PWD" = "$previous" ] || rm -rf "$target"/*/build/matrixai*/*/fingerprint
     echo "$PWD" > "$target/checkout"
 }
 

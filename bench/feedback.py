@@ -56,10 +56,10 @@ def test() -> dict[str, object]:
 
 
 def gate() -> dict[str, object]:
-    fingerprints = TARGET / "debug/.fingerprint"
-    if not any(fingerprints.glob("tokio-*/*")):
+    build = TARGET / "debug/build"
+    if not any(build.glob("tokio/*/fingerprint")):
         sys.exit("The dependencies are not built yet. Run `.ci/run` once before you measure it.")
-    for fingerprint in fingerprints.glob("matrixai-*"):
+    for fingerprint in build.glob("matrixai*/*/fingerprint"):
         shutil.rmtree(fingerprint)
     return {"seconds": timed([".ci/run"])}
 

@@ -192,10 +192,17 @@ fn run_checked(command: &mut Command) -> Output {
     output
 }
 
-/// Returns the newest build of this crate's library next to the test binary.
-fn kernels(deps: &Path) -> PathBuf {
-    let files = fs::read_dir(deps).unwrap().map(|entry| entry.unwrap().path());
-    let ours = files.filter(|path| {
+/// Returns the libraries in Cargo's build directory, where each is in `PACKAGE/HASH/out`, like this test.
+fn libraries() -> Vec<PathBuf> {
+    let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|of| of.unwrap().path());
+    let build = env::current_exe().unwrap().ancestors().nth(4).unwrap().to_owned();
+    let files = list(build).flat_map(list).flat_map(|unit| list(unit.join("out")));
+    files.filter(|path| path.extension().is_some_and(|of| of == "rlib" || of == "so")).collect()
+}
+
+/// Returns the newest build of this crate's library.
+fn kernels(libraries: &[PathBuf]) -> &Path {
+    let ours = libraries.iter().filter(|path| {
         let name = path.file_name().unwrap().to_string_lossy();
         name.starts_with("libmatrixai_kernels-") && name.ends_with(".rlib")
     });
@@ -240,16 +247,17 @@ fn a_real_driver_on_the_link_path_is_not_needed() {
     assert!(needs("other"), "whoever calls it the usual way needs it");
 
     write("ours.rs", "fn main() { matrixai_kernels::gpu::Gpus::find(); }");
-    let deps = env::current_exe().unwrap().parent().unwrap().to_owned();
-    let kernels = format!("matrixai_kernels={}", kernels(&deps).display());
+    let libraries = libraries();
     let mut rustc = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-    rustc
-        .arg(at("ours.rs"))
-        .args(["--edition", "2024", "--extern", &kernels, "-L"])
-        .arg(directory.path());
-    run_checked(
-        rustc.arg("-L").arg(format!("dependency={}", deps.display())).arg("-o").arg(at("ours")),
-    );
+    rustc.arg(at("ours.rs")).args(["--edition", "2024", "-L"]).arg(directory.path());
+    for extension in ["rlib", "rmeta"] {
+        let file = kernels(&libraries).with_extension(extension);
+        rustc.arg("--extern").arg(format!("matrixai_kernels={}", file.display()));
+    }
+    for library in &libraries {
+        rustc.arg("-L").arg(format!("dependency={}", library.parent().unwrap().display()));
+    }
+    run_checked(rustc.arg("-o").arg(at("ours")));
     assert!(!needs("ours"));
     run_checked(&mut Command::new(at("ours")));
 }

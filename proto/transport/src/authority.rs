@@ -74,7 +74,7 @@ impl Authority {
     /// # Errors
     /// Returns an [`IssueError`] if the lifetime is invalid or key generation fails.
     pub fn create(days: u32) -> Result<(Self, IssuedCertificate), IssueError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let pem = key.serialize_pem();
         let mut params = params(&key)?;
         (params.not_before, params.not_after) = validity(SystemTime::now(), days)?;
@@ -117,7 +117,7 @@ impl Authority {
         hosts: &[String],
         days: u32,
     ) -> Result<IssuedCertificate, IssueError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = self.sign(from, node_key, &key, hosts, days)?;
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
@@ -178,7 +178,12 @@ impl Authority {
 /// # Errors
 /// Fails if the system has no random source.
 pub fn generate_key() -> Result<String, IssueError> {
-    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
+    Ok(new_key()?.serialize_pem())
+}
+
+/// Generates a P-256 key, the only kind that [`Authority::certify`] accepts. rcgen's default is another.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 /// Returns the public half of a private key (PEM), as [`Authority::certify`] takes it.
