@@ -180,7 +180,11 @@ impl Tracer<'_> {
     /// Returns zeros in any number, which the referee need not hash itself.
     pub(crate) fn zeros(&mut self, length: usize) -> Computed<Value> {
         const PART_BYTES: usize = 1 << 24;
-        let mut parts = vec![Value::zeros(PART_BYTES); length / PART_BYTES];
+        // Most arrays are shorter than a part, and clearing one takes longer than many whole steps.
+        let mut parts = match length / PART_BYTES {
+            0 => Vec::new(),
+            count => vec![Value::zeros(PART_BYTES); count],
+        };
         parts.push(Value::zeros(length % PART_BYTES));
         self.join("an array of zeros", &parts)
     }

@@ -228,9 +228,9 @@ pub fn cluster_id(genesis: &[u8]) -> Hash {
 
 /// Converts an id into integers that sort like its bytes. Comparing bytes calls `memcmp`, which was
 /// half the cost of a search in an ordered table.
-fn words(id: &[u8; 20]) -> (u128, u32) {
-    let (first, last) = (id.first_chunk().copied(), id.last_chunk().copied());
-    (u128::from_be_bytes(first.unwrap_or_default()), u32::from_be_bytes(last.unwrap_or_default()))
+const fn words(id: &[u8; 20]) -> (u128, u32) {
+    let [first @ .., a, b, c, d] = *id;
+    (u128::from_be_bytes(first), u32::from_be_bytes([a, b, c, d]))
 }
 
 /// Encodes bytes as lower-case hexadecimal.

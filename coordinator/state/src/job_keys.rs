@@ -74,6 +74,9 @@ impl<K: JobKey, V: Clone + Serialize, const ROWS: usize> JobRows for Table<K, V,
     }
 
     fn jobs(&self) -> Vec<JobId> {
+        if self.is_empty() {
+            return Vec::new();
+        }
         self.iter().map(|(key, _)| key.job()).collect()
     }
 }

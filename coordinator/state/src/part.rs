@@ -153,6 +153,15 @@ macro_rules! subsystem {
             ) {
                 $($(let $by_job = &mut self.$field; visit($part, $by_job);)?)*
             }
+
+            /// Works like `visit_job_tables`, but only reads the tables.
+            #[allow(unused_variables, reason = "some subsystems have no such table")]
+            pub(crate) fn read_job_tables(
+                &self,
+                read: &mut dyn FnMut(&'static str, &dyn $crate::job_rows::JobRows),
+            ) {
+                $($(let $by_job = &self.$field; read($part, $by_job);)?)*
+            }
         }
     };
 }

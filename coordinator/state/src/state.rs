@@ -191,6 +191,11 @@ macro_rules! state {
             ) {
                 $(self.$subsystem.visit_job_tables(visit);)*
             }
+
+            /// Works like `visit_job_tables`, but only reads the tables.
+            pub(crate) fn read_job_tables(&self, read: &mut dyn FnMut(&'static str, &dyn JobRows)) {
+                $(self.$subsystem.read_job_tables(read);)*
+            }
         }
     };
 }

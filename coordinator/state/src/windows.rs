@@ -353,10 +353,9 @@ impl Derived {
 
 fn hash(key: HashKey, signer: RowPosition, id: &CommandId) -> u64 {
     let mut bytes = [0; 20];
-    bytes
-        .iter_mut()
-        .zip(id.iter().copied().chain(signer.to_le_bytes()))
-        .for_each(|(to, from)| *to = from);
+    let (first, last) = bytes.split_at_mut(id.len());
+    first.copy_from_slice(id);
+    last.copy_from_slice(&signer.to_le_bytes());
     key.hash(&bytes)
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 fn check_rows(state: &State) -> Result<(), String> {
     let mut named: Vec<(&str, JobId)> = Vec::new();
     let mut add = |table, jobs: Vec<JobId>| named.extend(jobs.into_iter().map(|job| (table, job)));
-    state.clone().visit_job_tables(&mut |name, table| add(name, table.jobs()));
+    state.read_job_tables(&mut |name, table| add(name, table.jobs()));
     add("resident_jobs", state.records.residents.iter().map(|(job, _)| *job).collect());
     add("job_order", state.newest_job_ids().collect());
     add("open_jobs", state.jobs.all_listed().collect());
