@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Sourced by .ci/test, .ci/run and .ci/full: prepares a run, and runs tests so that their results and times are kept.
 #
-# Nothing here changes how cargo builds, so the scripts and plain cargo commands share one build. The test runner and the Python environment
-# are kept in $MATRIXAI_CACHE (default: ~/.cache/matrixai-ci). Deleting that folder is always safe.
+# Nothing here changes how cargo builds, so the scripts and plain cargo commands share one build. The test runner, the Python environment and a
+# copy of the compiled dependencies are kept in $MATRIXAI_CACHE (default: ~/.cache/matrixai-ci). Deleting that folder is always safe.
 
 cache=${MATRIXAI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/matrixai-ci}
 # Cargo's configuration may name another target directory.
@@ -40,6 +40,34 @@ forget_other_checkout() {
     echo "$PWD" > "$target/checkout"
 }
 
+# Prints the name of the cache's copy of the dependencies. It changes with the compiler, the dependencies and the profiles.
+dependencies_name() {
+    { rustc --version --verbose; cat Cargo.lock Cargo.toml; } | sha256sum | cut -c 1-16
+}
+
+# Gives a checkout that has no build yet the compiled dependencies of an earlier run. Cargo still checks their fingerprints.
+restore_dependencies() {
+    local saved
+    saved=$cache/dependencies/$(dependencies_name)
+    [ -d "$saved" ] && [ ! -e "$target/debug/build" ] || return 0
+    # An interrupted copy must not look like a build.
+    rm -rf "$target/restoring"
+    mkdir -p "$target/debug"
+    cp --archive --reflink=auto "$saved" "$target/restoring" && mv "$target/restoring" "$target/debug/build" || rm -rf "$target/restoring"
+}
+
+# Replaces the cache's copy of the dependencies if it is outdated. The packages of this repository are never kept, because Cargo judges them by
+# modification times. A failure, such as a full disk, only leaves the cache empty.
+save_dependencies() {
+    local saved partial=$cache/dependencies/partial
+    saved=$cache/dependencies/$(dependencies_name)
+    [ ! -d "$saved" ] || return 0
+    rm -rf "$cache/dependencies"
+    mkdir -p "$partial"
+    find "$target/debug/build" -mindepth 1 -maxdepth 1 ! -name 'matrixai*' ! -name find_cuda_helper \
+        -exec cp --archive --reflink=auto --target-directory "$partial" {} + && mv "$partial" "$saved" || rm -rf "$partial"
+}
+
 # Prepares a run, unless the calling script has done so. Each run keeps its reports in a folder of its own.
 prepare() {
     [ -n "${MATRIXAI_REPORTS-}" ] && return
@@ -60,6 +88,7 @@ prepare() {
     export PATH=$cache/bin:$PATH:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1
     install_nextest
     forget_other_checkout
+    restore_dependencies
 }
 
 # Builds the tests of the whole workspace. The test runner later needs only these lists, so clippy can hold cargo's lock meanwhile.
