@@ -40,7 +40,7 @@ pub const LIFE_MS: u64 = 590_000;
 /// The number of envelopes used to time signature verification.
 const VERIFIED: usize = 2_000;
 /// The maximum number of signatures that a coordinator verifies in one batch.
-const VERIFIED_TOGETHER: usize = 64;
+const VERIFIED_TOGETHER: usize = 256;
 /// The number of commands signed per second of warm-up, which is more than two cores can process.
 const UNARY_PER_S: f64 = 60_000.0;
 const STREAMED_PER_S: f64 = 1_000_000.0;

@@ -139,7 +139,7 @@ async fn admit(shared: Shared) {
         drop(state);
         running.replica.submit(submissions);
         recheck(&shared, unknown);
-        // A batch takes about a millisecond, so the task yields to others on this thread.
+        // A full batch takes several milliseconds, so the task yields to others on this thread.
         tokio::task::yield_now().await;
     }
 }

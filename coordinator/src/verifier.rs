@@ -13,9 +13,9 @@ use std::{
     thread,
 };
 
-/// The maximum batch size. A batch of 64 is nearly as cheap per envelope as one of 1,000 and takes
-/// about a millisecond, and one forged signature forces at most 64 individual verifications.
-const BATCH_MAX: usize = 64;
+/// The maximum batch size. On Zen 3, a signature takes 19 µs in a batch of 64, 15 µs in one of 256 and
+/// 13 µs in one of 1,024. A larger batch would keep its thread from Raft's messages for too long.
+const BATCH_MAX: usize = 256;
 /// The maximum number of queued envelopes, which exceeds the number of calls that the transport
 /// admits.
 const WAITING_MAX: usize = 65_536;

@@ -108,7 +108,7 @@ impl Rows {
             reference: movement.reference,
             memo: movement.memo.as_deref().unwrap_or_default(),
         };
-        postcard::to_extend(&body, &mut self.bytes).map_err(malformed)?;
+        postcard::serialize_with_flavor(&body, &mut self.bytes).map_err(malformed)?;
         let end = self.bytes.len();
         let length = u32::try_from(end - start - HEAD_BYTES)
             .map_err(|error| StoreError::Format(error.to_string()))?;

@@ -169,7 +169,9 @@ pub(crate) use subsystem;
 
 /// Appends the postcard encoding of a value.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
-    postcard::to_extend(value, out).expect("rows are plain data, which postcard always encodes");
+    // `to_extend` would append each byte of an id through an iterator.
+    postcard::serialize_with_flavor(value, out)
+        .expect("rows are plain data, which postcard always encodes");
 }
 
 /// Decodes a postcard value that must consume all of the bytes.

@@ -13,7 +13,8 @@
 //! does not, its term is not the identity in that subgroup, and the sum is the identity for at most
 //! one z_i in 2^128. This is why the rule is cofactored: without the 8, small-order components
 //! could cancel in the sum but not alone, and a signature's validity would depend on the rest of
-//! its batch. When the batch equation fails, each signature is verified individually.
+//! its batch. When the batch equation fails, the batch is verified in parts, and the signatures of a
+//! part that fails are verified individually.
 
 use super::{KnownKeys, SignatureError, signed_bytes};
 use crate::v1::Envelope;
@@ -28,6 +29,10 @@ use ring::{
     rand::{SecureRandom as _, SystemRandom},
 };
 use std::iter::once;
+
+/// The size of the parts of a failed batch, and so the number of individual verifications that one
+/// forged signature can force.
+const PART_SIGNATURES: usize = 64;
 
 /// Verifies an envelope's field lengths and signature.
 ///
@@ -48,9 +53,9 @@ pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), 
     let equations: Vec<Result<Equation, SignatureError>> =
         envelopes.iter().zip(&points).map(of).collect();
     let good: Vec<&Equation> = equations.iter().flatten().collect();
-    let all_hold = good.len() > 1 && batch_holds(&good);
+    let mut verdicts = which_hold(&good).into_iter();
     let decide = |equation: &Result<Equation, SignatureError>| match equation {
-        Ok(equation) if all_hold || equation.holds() => Ok(()),
+        Ok(_) if verdicts.next() == Some(true) => Ok(()),
         Ok(_) => Err(SignatureError::Wrong),
         Err(error) => Err(*error),
     };
@@ -107,6 +112,17 @@ impl Equation {
         let found =
             EdwardsPoint::vartime_double_scalar_mul_basepoint(&self.k, &self.minus_a, &self.s);
         (found - self.r).mul_by_cofactor().is_identity()
+    }
+}
+
+/// Returns for each equation whether it holds.
+fn which_hold(equations: &[&Equation]) -> Vec<bool> {
+    if equations.len() > 1 && batch_holds(equations) {
+        vec![true; equations.len()]
+    } else if equations.len() > PART_SIGNATURES {
+        equations.chunks(PART_SIGNATURES).flat_map(which_hold).collect()
+    } else {
+        equations.iter().map(|equation| equation.holds()).collect()
     }
 }
 
@@ -213,6 +229,17 @@ mod tests {
                 .collect();
             assert_eq!(found, (0..5).map(|place| place == at).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn each_part_of_a_large_batch_keeps_its_own_results() {
+        let mut all: Vec<Envelope> = (1..=193).map(sealed).collect();
+        // A malformed envelope has no equation, so it shifts the parts.
+        all[3].key.pop();
+        [64, 65, 192].into_iter().for_each(|at| all[at].payload.push(0));
+        let expected: Vec<_> = all.iter().map(verify).collect();
+        assert_eq!(expected.iter().filter(|result| result.is_err()).count(), 4);
+        assert_eq!(verify_all(&Vec::from_iter(&all), &KnownKeys::default()), expected);
     }
 
     #[test]
