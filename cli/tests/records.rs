@@ -10,7 +10,7 @@ use crate::harness::{
 use crate::monitoring;
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::Value;
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 use tokio::runtime::Runtime;
 
 pub(crate) fn metric(cluster: &Cluster, coordinator: usize, series: &str) -> f64 {
@@ -188,12 +188,21 @@ fn a_cluster_that_has_lost_records_says_so_and_takes_them_from_a_backup() {
         .unwrap();
     cluster.coordinators[0].restart();
     assert_eq!(me.stdout_of("logs first", "").trim(), "printed");
+
+    // The member's own backup supplies the records that the other one lacks.
+    let copied = Command::new("cp").arg("-a").arg(&backup).arg(me.directory.join("own")).status();
+    assert!(copied.unwrap().success());
     remove_tiles(&backup);
-    let restored = me.run("cluster restore backup --data restored --lose-later-entries", "");
+    cluster.coordinators[0].kill();
+    fs::remove_dir_all(&data).unwrap();
+    let restore = "cluster restore backup --member own --lose-later-entries --data";
+    let restored = me.run(restore, data.to_str().unwrap());
     assert!(
         restored.status == 0 && restored.stderr.contains("records of retired jobs"),
         "{restored:?}"
     );
+    cluster.coordinators[0].restart();
+    assert_eq!(me.stdout_of("logs first", "").trim(), "printed");
 }
 
 #[test]
@@ -217,4 +226,17 @@ fn unfunded_accounts_share_a_budget_that_funded_ones_do_not_need() {
     cluster.run(&["admin", "budgets", "--daily-log", "1KiB", "--key=operator.key"]);
     until("the lower budget applies", || submit(&rich).stderr.contains("log_budget"));
     rich.stdout_of("job cancel last", "");
+}
+
+#[test]
+fn a_newcomer_whom_the_common_budget_refuses_is_told_how_to_get_an_account() {
+    let cluster = Cluster::start();
+    let (rich, _poor) = (Person::new(&cluster, "rich"), Person::new(&cluster, "poor"));
+    rich.stdout_of("faucet 5", "");
+    cluster.run(&["admin", "budgets", "--unfunded-state", "1KiB", "--key=operator.key"]);
+    let (_, message) = cluster.attempt(&["account", "new", "--key=new.key"]).unwrap_err();
+    let remedy = message.split('`').nth(1).unwrap().strip_prefix("matrixai ").unwrap();
+    rich.stdout_of(&remedy.replace("AMOUNT", "2"), "");
+    cluster.run(&["account", "new", "--key=new.key"]);
+    assert_eq!(cluster.run(&["account", "show", "--key=new.key"])["balance"], "2");
 }

@@ -165,15 +165,16 @@ pub fn inspect(file: &Path) -> Result<SnapshotSummary, BackupError> {
 /// # Errors
 /// Returns a [`BackupError`]. A partly written directory is left in place for diagnosis.
 pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, BackupError> {
-    restore_with(file, data, node_key, || Ok(()))
+    restore_with(file, data, node_key, |_| Ok(()))
 }
 
-/// Works like [`restore`], and calls `fill` to add further files before the directory becomes valid.
+/// Works like [`restore`], and calls `fill` with the snapshot's number of tiles of records, so that it can
+/// add further files before the directory becomes valid.
 fn restore_with(
     file: &Path,
     data: &Path,
     node_key: &Signer,
-    fill: impl FnOnce() -> Result<(), BackupError>,
+    fill: impl FnOnce(u64) -> Result<(), BackupError>,
 ) -> Result<u64, BackupError> {
     let loaded = snapshots::load(&OsFiles, file)?;
     let voters = voters(file, &loaded)?;
@@ -196,7 +197,7 @@ fn restore_with(
         return Err(BackupError::NotEmpty(data.to_owned()));
     }
     copier::create_private(data)?;
-    fill()?;
+    fill(state.sealed_tiles())?;
     let snapshots = data.join(DataDir::SNAPSHOTS);
     OsFiles.create_dir(&snapshots)?;
     copy(file, &snapshots, &loaded.reference)?;

@@ -26,4 +26,4 @@ pub(crate) use error::RecordError;
 pub(crate) use keys::{List, Lookup, Order, Topic};
 pub(crate) use reader::{Feed, Reader};
 pub(crate) use store::RecordStore;
-pub(crate) use tile_files::missing_tiles;
+pub(crate) use tile_files::{IMPORT, missing_tiles};

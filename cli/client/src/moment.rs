@@ -29,10 +29,10 @@ impl FromStr for Moment {
     /// Parses a date with an optional time in UTC, an RFC 3339 timestamp or a duration.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        // As durations, `2026` would mean seconds, and `2026-12` would mean days and hours.
+        // As durations, `2026` and `20261201` would mean seconds, and `2026-12` days and hours.
         let first = text.split('-').next().unwrap_or_default();
-        let starts_with_year = first.len() == 4 && first.bytes().all(|byte| byte.is_ascii_digit());
-        let parsed = match starts_with_year {
+        let is_number = first.bytes().all(|byte| byte.is_ascii_digit());
+        let parsed = match is_number && (first.len() == 4 || first == text) {
             true => date_ms(text).map(|ms| Self::At(ms.max(0).cast_unsigned())),
             false => duration::seconds(text).ok().map(Self::Ago),
         };
@@ -71,7 +71,9 @@ mod tests {
         assert_eq!(ms("2024-03-01T02:00:00+02:00"), Some(MARCH_2024_MS));
         assert_eq!(ms("1d"), ms("2024-02-29"));
         assert_eq!([ms("1969-01-01"), ms("9000w")], [Some(0), Some(0)]);
-        for invalid in ["2024", "2024-03", "2023-02-29", "yesterday", "-1", ""] {
+        for invalid in
+            ["2024", "20240301", "1709251200", "90", "2024-03", "2023-02-29", "yesterday", "-1", ""]
+        {
             assert_eq!(ms(invalid), None, "{invalid}");
         }
     }

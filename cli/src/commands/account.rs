@@ -76,8 +76,17 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
     let recovery_key = keys::parse_recovery_key(recovery_key.as_deref())?;
     let client = context.client().await?;
     let signer = crate::keys::read_or_create(&context.key)?;
-    let id =
-        client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
+    let command = Kind::CreateAccount(v1::CreateAccount { recovery_key });
+    let id = match client.submit_one(&signer, command).await {
+        // The account cannot get money by the usual means, because it does not exist.
+        Err(error) if error.name() == "unfunded_budget" => {
+            let id = hex::encode(client.own_account(&signer).await?);
+            return Err(error.with_hint(format!(
+                ". Somebody with money can open it with `matrixai account transfer {id} AMOUNT --open`"
+            )));
+        }
+        id => id?,
+    };
     // An account that existed has only got its recovery key.
     let id = if id.is_empty() { client.own_account(&signer).await? } else { id };
     let value = json!({ "account": hex::encode(&id), "key": hex::encode(signer.public_key()), "file": context.key });

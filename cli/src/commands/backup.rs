@@ -83,8 +83,8 @@ fn warn_of_gaps(backup: &Path, summary: &SnapshotSummary) {
     match full::missing_tiles(backup, summary) {
         Ok(0) => {}
         Ok(tiles) => output::note(&format!(
-            "WARNING: this backup lacks {} with records of retired jobs. Restore from the backup of \
-             a member whose `matrixai_record_tiles_missing` is 0.",
+            "WARNING: this backup lacks {} with records of retired jobs. Prefer another member's \
+             backup. A running coordinator fetches the tiles that it lacks within a few minutes.",
             count(tiles, "tile")
         )),
         Err(error) => output::note(&format!("WARNING: {error}")),

@@ -193,7 +193,8 @@ pub fn missing_tiles(directory: &Path, snapshot: &SnapshotSummary) -> Result<u64
 /// records and the statements come from `backup`.
 ///
 /// `own` is a backup that was made on that member. It supplies the certificates and the artifacts,
-/// because each artifact is only certain to be on a majority of the members.
+/// because each artifact is only certain to be on a majority of the members. If `backup` lacks records,
+/// the coordinator also gets those of `own` to verify and import.
 ///
 /// # Errors
 /// Fails like [`super::restore`], or if a backup is incomplete.
@@ -203,11 +204,16 @@ pub fn restore(
     (node_key, own): (&Signer, Option<&Path>),
 ) -> Result<u64, BackupError> {
     Manifest::read(backup)?;
-    restore_with(&backup.join(SNAPSHOT), data, node_key, || {
+    restore_with(&backup.join(SNAPSHOT), data, node_key, |tiles| {
         let copier = Copier::new(backup, data);
         copier.directory(Path::new(HISTORY).join("rows"))?;
         copier.directory(HISTORY)?;
         copier.directory(RECORDS)?;
+        let lacks_records = || records::missing_tiles(&backup.join(RECORDS), tiles) != Ok(0);
+        if let Some(own) = own.filter(|own| *own != backup && lacks_records()) {
+            Copier::new(&own.join(RECORDS), &data.join(RECORDS).join(records::IMPORT))
+                .directory("")?;
+        }
         let copier = Copier::new(own.unwrap_or(backup), data);
         if Manifest::read(&copier.source)?.lists(&Path::new(ARTIFACTS).join(CATALOG_FILE)) {
             mark_catalog(data)?;

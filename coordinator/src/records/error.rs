@@ -9,7 +9,9 @@ use tonic::{Code, Status};
 pub(crate) enum RecordError {
     /// The answer depends on tiles that this coordinator lacks so far.
     #[error(
-        "this coordinator is still fetching or repairing the records of old jobs: try again shortly"
+        "this coordinator is still fetching or repairing the records of old jobs: try again \
+         shortly. If this lasts, an operator must start the coordinators that are down, or import \
+         the records from a backup"
     )]
     Fetching,
     /// The answer depends on tiles that no coordinator has.

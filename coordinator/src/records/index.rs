@@ -114,6 +114,17 @@ impl Index {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Whether the index's directory has been deleted since it was opened.
+    pub(super) fn is_deleted(&self) -> bool {
+        matches!(self.files.len(&self.dir), Err(FilesError::Missing { .. }))
+    }
+
+    /// Durably creates the index's directory again, and the directory of the records around it.
+    pub(super) fn recreate_directory(&self) -> Result<(), FilesError> {
+        self.files.create_dir(&self.dir)?;
+        self.dir.ancestors().skip(1).take(2).try_for_each(|dir| self.files.sync_dir(dir))
+    }
+
     /// Adds the keys of tiles that are durable.
     pub(super) fn add(&self, tiles: &[u64], mut keys: Vec<Key>) -> Result<(), RecordError> {
         keys.sort_unstable_by_key(whole_key);

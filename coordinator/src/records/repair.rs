@@ -33,9 +33,11 @@ const BATCH_BYTES: usize = 2 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before the peers are asked again while some of them do not answer.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The interval at which lost tiles are looked for again, and at which one file is read to find damage
-/// that no query has met. All files of a billion jobs are read in eleven days.
+/// The interval at which lost tiles and deleted files are looked for, and at which one file is read to
+/// find damage that no query has met. All files of a billion jobs are read in eleven days.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
+/// The time without progress after which a repair asks the operator for help.
+const STALL_WARNING_DELAY: Duration = Duration::from_secs(10);
 
 /// Keeps the records complete until the coordinator stops, and then stops the store.
 pub(crate) async fn run(shared: Shared, store: Arc<RecordStore>) {
@@ -48,7 +50,7 @@ pub(crate) async fn run(shared: Shared, store: Arc<RecordStore>) {
 
 async fn work(shared: &Shared, store: &Arc<RecordStore>) {
     shared.initialised().await;
-    let mut unscrubbed = 0;
+    let (mut unscrubbed, mut stall) = (0, Stall::default());
     loop {
         let Ok(view) = shared.stale_view() else { return };
         let mut is_settled = true;
@@ -56,15 +58,46 @@ async fn work(shared: &Shared, store: &Arc<RecordStore>) {
             is_settled &= fill(shared, store, &view, gap).await;
         }
         let tiles = view.sealed_tiles();
+        let missing = if is_settled { 0 } else { store.missing_tiles(&view) };
         drop(view);
+        if stall.needs_warning(missing, Instant::now()) {
+            tracing::warn!(
+                missing,
+                "cannot complete the records: start the coordinators that are down, because only \
+                they may have these tiles, or copy the `.tiles` files of a backup into the \
+                directory `records/import`"
+            );
+        }
         if !is_settled {
             sleep(RETRY_DELAY).await;
         } else if timeout(SCRUB_INTERVAL, store.needs_repair.notified()).await.is_err() && tiles > 0
         {
             unscrubbed = if unscrubbed == 0 { tiles.div_ceil(FILE_TILES) } else { unscrubbed } - 1;
             let store = Arc::clone(store);
-            spawn_blocking(move || store.scrub(unscrubbed)).await.ok();
+            let check = move || {
+                store.find_deleted_files(tiles);
+                store.scrub(unscrubbed);
+            };
+            spawn_blocking(check).await.ok();
         }
+    }
+}
+
+/// The progress of a repair that waits for coordinators that do not answer.
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    /// The number of missing tiles, and the time at which it last changed if no warning was given since.
+    missing: u64,
+    since: Option<Instant>,
+}
+
+impl Stall {
+    /// Returns `true` once for each number of missing tiles that has stayed for too long.
+    pub(super) fn needs_warning(&mut self, missing: u64, now: Instant) -> bool {
+        if missing != self.missing {
+            *self = Self { missing, since: (missing > 0).then_some(now) };
+        }
+        self.since.take_if(|since| now.duration_since(*since) >= STALL_WARNING_DELAY).is_some()
     }
 }
 
@@ -260,6 +293,15 @@ impl RecordStore {
             taken += 1;
         }
         Ok(taken)
+    }
+
+    /// Marks those of the first `tiles` tiles for repair whose files have been deleted.
+    pub(super) fn find_deleted_files(&self, tiles: u64) {
+        let absent = self.recreate_if_deleted();
+        match absent.and_then(|()| Ok(self.files.absent(tiles.div_ceil(FILE_TILES))?)) {
+            Ok(files) => files.into_iter().for_each(|file| self.scrub(file)),
+            Err(error) => tracing::warn!(%error, "cannot check the files of the records"),
+        }
     }
 
     /// Reads the indexed tiles of one file, which marks the damaged ones for repair.

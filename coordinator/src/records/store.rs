@@ -198,9 +198,13 @@ impl RecordStore {
         lock(&self.queue).error.clone().map_or(Ok(()), Err)
     }
 
-    /// Returns the number of a state's tiles that this coordinator lacks or cannot read.
+    /// Returns the number of a state's tiles that this coordinator lacks, cannot read or cannot write.
     pub(crate) fn missing_tiles(&self, state: &State) -> u64 {
-        self.wanted(state.sealed_tiles()).iter().map(|gap| gap.end - gap.start).sum()
+        let tiles = state.sealed_tiles();
+        let wanted: u64 = self.wanted(tiles).iter().map(|gap| gap.end - gap.start).sum();
+        let queue = lock(&self.queue);
+        let unwritten = queue.error.as_ref().map_or(0, |_| queue.tiles.range(..tiles).count());
+        wanted + unwritten as u64
     }
 
     /// Returns the ranges of the first `tiles` tiles that are missing or damaged, in ascending order.
@@ -277,6 +281,17 @@ impl RecordStore {
         self.needs_repair.notify_one();
     }
 
+    /// Starts again with an empty index if its directory, or that of all records, has been deleted. No
+    /// write could succeed otherwise, and so no snapshot.
+    pub(super) fn recreate_if_deleted(&self) -> Result<(), RecordError> {
+        if self.index.is_deleted() {
+            let reason = RecordError::Damaged("its directory has been deleted".to_owned());
+            self.discard_index(&self.index.current(), &reason);
+            self.index.recreate_directory()?;
+        }
+        Ok(())
+    }
+
     fn write_all(&self) {
         while !self.is_stopping() {
             let queue = self.wait(|queue| queue.tiles.is_empty());
@@ -310,6 +325,7 @@ impl RecordStore {
     }
 
     fn write(&self, batch: &BTreeMap<u64, Arc<Unindexed>>) -> Result<(), RecordError> {
+        self.recreate_if_deleted()?;
         let has_failed = self.is_unsynced.load(Ordering::Relaxed);
         for (number, Unindexed { tile, .. }) in batch.iter().map(|(number, of)| (*number, &**of)) {
             let stored = match self.files.read(number) {

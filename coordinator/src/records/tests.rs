@@ -1,6 +1,8 @@
 //! Tests of the store with the tiles of a real state machine: queries, proofs, faults of the disk, and repair.
 #![allow(clippy::unwrap_used)]
 
+mod deletions;
+
 use super::{
     error::RecordError,
     keys::{KEY_BYTES, Key},
@@ -331,8 +333,10 @@ fn a_full_disk_at_any_byte_loses_no_record() {
         store.add(chain.tiles.clone());
         assert!(store.wait_durable().is_err(), "a snapshot must not be saved");
         assert_eq!(store.find(&chain.state, chain.jobs[0]), Ok(true));
+        assert_eq!(store.missing_tiles(&chain.state), 2, "a backup would lack these tiles");
         files.set_free_bytes(i64::MAX);
         store.wait_durable().unwrap();
+        assert_eq!(store.missing_tiles(&chain.state), 0);
         drop(store);
         let store = Opened::on(dir.path(), OsFiles);
         assert!(chain.jobs.iter().all(|job| store.find(&chain.state, *job) == Ok(true)));

@@ -23,6 +23,8 @@ use std::{
 
 /// The number of tiles that one file is for.
 pub(super) const FILE_TILES: u64 = 256;
+/// The subdirectory for the files of a backup, whose tiles are verified before they are used.
+pub(crate) const IMPORT: &str = "import";
 const MAGIC: &[u8; 4] = b"MAIT";
 const HEADER_BYTES: usize = 4 + 8 + 4 + 8;
 const CHECKSUM_BYTES: usize = 8;
@@ -116,7 +118,7 @@ impl TileFiles {
     /// Returns the files that an operator has copied from a backup. They have a directory of their own,
     /// because a file of the same name here may have newer tiles.
     pub(super) fn imported(&self) -> Self {
-        Self::new(&self.dir.join("import"), Arc::clone(&self.files))
+        Self::new(&self.dir.join(IMPORT), Arc::clone(&self.files))
     }
 
     /// Returns a tile's stored form, or `None` if it has no frame.
@@ -173,6 +175,12 @@ impl TileFiles {
     /// Reads a file's frames again at their next use, because an operator may have restored it.
     pub(super) fn forget(&self, file: u64) {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner).remove(&file);
+    }
+
+    /// Returns those of the first `count` files that are neither on the disk nor in the bucket.
+    pub(super) fn absent(&self, count: u64) -> Result<Vec<u64>, FilesError> {
+        let names = self.files.list(&self.dir)?;
+        Ok((0..count).filter(|file| names.binary_search(&name(*file)).is_err()).collect())
     }
 
     /// Whether the operator's bucket holds a file.
@@ -242,8 +250,12 @@ impl TileFiles {
     }
 
     fn path(&self, file: u64) -> PathBuf {
-        self.dir.join(format!("{file:010}.tiles"))
+        self.dir.join(name(file))
     }
+}
+
+fn name(file: u64) -> String {
+    format!("{file:010}.tiles")
 }
 
 /// Returns how many of the first `tiles` tiles have no frame in a directory. A file in the bucket counts as complete.

@@ -155,7 +155,9 @@ fn array_refusal(outcome: &v1::Outcome, array: &v1::SubmitArray) -> Error {
     if outcome.name == JOB_CLOSED {
         let wanted =
             if array.after_ending == "failed" { "was completed" } else { "did not complete" };
-        return error.with_detail(format!(": one of the jobs that it depends on {wanted}"));
+        return error
+            .with_detail(format!(": one of the jobs that it depends on {wanted}"))
+            .with_hint("; `--after-ending any` starts a job however its dependencies have ended");
     }
     error
 }

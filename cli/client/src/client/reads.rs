@@ -3,8 +3,9 @@
 use super::{
     CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER,
     rpc::{
-        certificate_error, is_connection_refused, is_denied_by_proxy, is_transient, is_web_server,
-        no_coordinator_error, refused, unreachable_error,
+        certificate_error, is_connection_error, is_connection_refused, is_denied_by_proxy,
+        is_transient, is_web_server, no_coordinator_error, refused, unavailable_error,
+        unreachable_error,
     },
 };
 use crate::{ErrorKind, Notice, Result};
@@ -18,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Code, Response, Status, transport::Channel};
 
 /// How long to retry when all addresses refuse connections and none has answered yet, in case a
 /// coordinator is just starting.
@@ -147,7 +148,16 @@ impl Client {
         if !self.has_connected && all(is_connection_refused) && waited > STARTUP_GRACE {
             return Err(no_coordinator_error(&self.addresses));
         }
-        if waited > RETRY_TIMEOUT { Err(unreachable_error(&last)) } else { Ok(last) }
+        if waited <= RETRY_TIMEOUT {
+            return Ok(last);
+        }
+        // Other addresses would not help if a coordinator has said why it cannot answer.
+        let is_reply =
+            |status: &Status| status.code() == Code::Unavailable && !is_connection_error(status);
+        Err(match failures.iter().rfind(|(_, status)| is_reply(status)) {
+            Some((position, status)) => unavailable_error(&self.addresses[*position], status),
+            None => unreachable_error(&last),
+        })
     }
 
     fn announce(&self, last: &str) {

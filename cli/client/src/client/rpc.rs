@@ -187,6 +187,13 @@ pub(super) fn unreachable_error(last: &str) -> Error {
     Error::new(ErrorKind::Unreachable, reason).with_hint("; name them with --cluster HOST:PORT,…")
 }
 
+/// Builds the error for a read that a coordinator has refused as unavailable for the whole retry period.
+pub(super) fn unavailable_error(address: &str, status: &Status) -> Error {
+    let (seconds, reason) = (RETRY_TIMEOUT.as_secs(), status.message());
+    let message = format!("no coordinator could answer within {seconds} s ({address}: {reason})");
+    Error::new(ErrorKind::Unreachable, message)
+}
+
 /// Whether a command may have been executed although its call failed with this status. That is
 /// impossible if the connection failed or the coordinator rejected the request.
 pub(super) fn may_have_executed(status: &Status) -> bool {

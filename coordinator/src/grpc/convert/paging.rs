@@ -50,7 +50,7 @@ pub(super) fn resident_page<T, const BYTES: usize>(
 }
 
 fn invalid_cursor() -> Status {
-    Status::invalid_argument("cursor must be the next_cursor of an earlier reply")
+    Status::invalid_argument("a cursor must be copied whole from the previous page (next_cursor)")
 }
 
 /// Merges the rows in the state with those in records. Both come newest first.
