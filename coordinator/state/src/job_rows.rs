@@ -6,6 +6,8 @@ use serde::Serialize;
 
 /// The size in bytes from which the rows of one table continue in another page.
 const PAGE_BYTES: usize = 32 << 10;
+/// The initial capacity of a page in bytes, which saves a small job's pages from growing.
+const SMALL_PAGE_BYTES: usize = 256;
 
 /// Rows of one table, encoded like a page of a snapshot.
 #[derive(Debug)]
@@ -27,9 +29,10 @@ impl RetiredRows {
     /// Adds a table's only row about the subject, if it has one.
     pub(crate) fn one(&mut self, table: &'static str, row: Option<impl Serialize>) {
         if let Some(row) = row {
-            let mut bytes = Vec::new();
-            part::encode(&row, &mut bytes);
-            self.push(table, (1, &bytes), true);
+            let mut bytes = Vec::with_capacity(SMALL_PAGE_BYTES);
+            part::encode(&[row][..], &mut bytes);
+            self.count = self.count.saturating_add(1);
+            self.pages.push(RowPage { table, bytes, is_essential: true });
         }
     }
 
@@ -37,24 +40,25 @@ impl RetiredRows {
     pub(crate) fn many(&mut self, table: &'static str, rows: impl Iterator<Item = impl Serialize>) {
         let (mut count, mut bytes) = (0u64, Vec::new());
         for row in rows {
+            bytes.reserve(SMALL_PAGE_BYTES);
             part::encode(&row, &mut bytes);
             count = count.saturating_add(1);
             if bytes.len() >= PAGE_BYTES {
-                self.push(table, (std::mem::take(&mut count), &std::mem::take(&mut bytes)), false);
+                self.push(table, (std::mem::take(&mut count), &std::mem::take(&mut bytes)));
             }
         }
         if count > 0 {
-            self.push(table, (count, &bytes), false);
+            self.push(table, (count, &bytes));
         }
     }
 
-    fn push(&mut self, table: &'static str, (count, rows): (u64, &[u8]), is_essential: bool) {
+    fn push(&mut self, table: &'static str, (count, rows): (u64, &[u8])) {
         // The encoding of a list is its length followed by its elements.
         let mut bytes = Vec::with_capacity(rows.len().saturating_add(4));
         part::encode(&count, &mut bytes);
         bytes.extend_from_slice(rows);
         self.count = self.count.saturating_add(count);
-        self.pages.push(RowPage { table, bytes, is_essential });
+        self.pages.push(RowPage { table, bytes, is_essential: false });
     }
 }
 

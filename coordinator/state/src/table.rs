@@ -382,7 +382,7 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         let Some(next) = self.next(at) else { return };
         let (Some(here), Some(there)) = (rows(at), rows(next)) else { return };
         if here.saturating_add(there).saturating_mul(2) <= ROWS {
-            let joined = self.page(next).map(|page| page.rows.clone()).unwrap_or_default();
+            let joined = std::mem::take(&mut self.write(next).rows);
             self.remove_page(next);
             self.write(at).rows.extend(joined);
         }

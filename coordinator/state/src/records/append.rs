@@ -56,12 +56,11 @@ pub(crate) fn append(
     ctx: &mut Context,
     (kind, id): (RecordKind, [u8; 20]),
     job: Option<v1::JobSummary>,
-    rows: RetiredRows,
+    RetiredRows { mut pages, .. }: RetiredRows,
 ) {
-    let (essential, others): (Vec<_>, Vec<_>) =
-        rows.pages.into_iter().partition(|page| page.is_essential);
-    let (mut groups, mut bytes) = (vec![Vec::new()], 0usize);
-    for page in essential.into_iter().chain(others) {
+    pages.sort_by_key(|page| !page.is_essential);
+    let (mut groups, mut bytes) = (vec![Vec::with_capacity(pages.len())], 0usize);
+    for page in pages {
         bytes = bytes.saturating_add(page.bytes.len());
         if bytes > RECORD_BYTES && !page.is_essential {
             groups.push(Vec::new());
