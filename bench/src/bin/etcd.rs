@@ -1,10 +1,6 @@
 //! Compares etcd with MatrixAI on one machine. Both run three members on the same disk, with the
 //! same load generator, connections and concurrency, and each round restarts both.
 //! `bench/peers/etcd.sh` installs etcd and runs this benchmark.
-//!
-//! Twice etcd's rate would allow 92 µs of CPU time per transfer. The generator needs 32 µs and the
-//! coordinators 88 µs, including about 30 µs for gRPC and 34 µs for a signature check, which etcd
-//! does not perform. 25 times etcd's rate would allow 7 µs, and a batched transfer needs 10 µs.
 
 use clap::Parser;
 use matrixai_bench::{

@@ -6,10 +6,6 @@
 //! `true` one at a time at a steady rate, and reads their start times from the task records to get
 //! `start_p50_ms` and `start_p99_ms`. The last line of output is a JSON object, and the exit status
 //! is 0 only if every job completed.
-//!
-//! Throughput is limited because each job needs a round trip through the log, on a disk that all
-//! coordinators share. Over half of the CPU time is spent in the kernel (context switches, sockets
-//! and page faults), and none of our functions exceeds 2 % (`perf record -a`).
 
 use clap::Parser;
 use futures::future::try_join_all;

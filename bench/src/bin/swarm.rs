@@ -2,7 +2,7 @@
 //! real worker agent. There are three coordinators, or four with `--tolerate 1`, where every machine
 //! also sends heartbeats to all of them.
 //!
-//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines,
+//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 20000` enrols the machines,
 //! waits until the ledger counts all of them as online and their bandwidths have been recorded, and
 //! then measures. Sessions share connections, because the process cannot open a file descriptor for
 //! each. The last line of output is a JSON object, and the exit status is 0 only if all machines

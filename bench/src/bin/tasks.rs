@@ -8,9 +8,8 @@
 //! greedy scheduler. The last line of output is a JSON object, and the exit status is 0 only if
 //! every task completed.
 //!
-//! In `spawn`, a process costs 800 µs, and the coordinators, worker and launcher add 75 to 90 µs on
-//! the same cores. Workers run as root with cgroups and PID namespaces. Dropping the namespaces
-//! gains nothing at 32 slots.
+//! In `spawn`, workers run as root with cgroups and PID namespaces. Dropping the namespaces gains
+//! nothing at 32 slots.
 
 use clap::{Parser, ValueEnum};
 use matrixai_bench::{
