@@ -231,9 +231,11 @@ fn unfunded_accounts_share_a_budget_that_funded_ones_do_not_need() {
 #[test]
 fn a_newcomer_whom_the_common_budget_refuses_is_told_how_to_get_an_account() {
     let cluster = Cluster::start();
-    let (rich, _poor) = (Person::new(&cluster, "rich"), Person::new(&cluster, "poor"));
+    let rich = Person::new(&cluster, "rich");
     rich.stdout_of("faucet 5", "");
     cluster.run(&["admin", "budgets", "--unfunded-state", "1KiB", "--key=operator.key"]);
+    // The budget has room for one account.
+    Person::new(&cluster, "poor");
     let (_, message) = cluster.attempt(&["account", "new", "--key=new.key"]).unwrap_err();
     let remedy = message.split('`').nth(1).unwrap().strip_prefix("matrixai ").unwrap();
     rich.stdout_of(&remedy.replace("AMOUNT", "2"), "");
