@@ -5,12 +5,12 @@ venv=$cache/venv
 system_packages=(
     binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
     passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
-    containernetworking-plugins libfaketime openssl
+    containernetworking-plugins glewlwyd libfaketime openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
     numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
-    PyYAML types-PyYAML cryptography grpcio grpcio-tools types-grpcio types-protobuf
+    PyYAML types-PyYAML cryptography grpcio grpcio-tools standardwebhooks types-grpcio types-protobuf
 )
 
 as_root() {
@@ -46,6 +46,11 @@ install_system_packages() {
     # RUNLEVEL=1 keeps the servers in these packages from being started.
     [ ${#available[@]} = 0 ] || as_root env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
         apt-get install --quiet=2 --yes --no-install-recommends "${available[@]}" > /dev/null
+    # The tests start this identity provider themselves. Debian's service would listen after the next boot, with a well-known password.
+    if [[ " ${available[*]} " = *" glewlwyd "* ]]; then
+        as_root update-rc.d glewlwyd disable
+        as_root rm -f /etc/systemd/system/multi-user.target.wants/glewlwyd.service
+    fi
     paste -s -d ' ' "$cache/unavailable.new" > "$cache/unavailable"
 }
 
@@ -85,5 +90,6 @@ install_everything() {
     install_system_packages
     install_python_packages
     install_from_conda s3 weed seaweedfs
+    install_from_conda mail mailpit mailpit
     export MATRIXAI_INSTALLED=1
 }

@@ -74,8 +74,11 @@ impl Customer {
     pub async fn submit(&self, count: usize, array: SubmitArray) -> Result<Vec<Vec<u8>>> {
         let command = Command { kind: Some(Kind::SubmitArray(Box::new(array))) };
         let envelopes = (0..count).step_by(BATCH).map(|from| {
-            let payload =
-                Batch { commands: vec![command.clone(); BATCH.min(count - from)], linked: false };
+            let payload = Batch {
+                commands: vec![command.clone(); BATCH.min(count - from)],
+                linked: false,
+                project: String::new(),
+            };
             self.send(payload.encode_to_vec())
         });
         let replies = try_join_all(envelopes).await?.into_iter();
@@ -89,7 +92,10 @@ impl Customer {
     /// Fails if a command is refused or the leader does not answer.
     pub async fn execute(&self, kinds: Vec<Kind>) -> Result<Vec<Vec<u8>>> {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        Ok(self.send(Batch { commands, linked: false }.encode_to_vec()).await?.1)
+        Ok(self
+            .send(Batch { commands, linked: false, project: String::new() }.encode_to_vec())
+            .await?
+            .1)
     }
 
     /// Returns the log index of an envelope, and the IDs in its outcomes.

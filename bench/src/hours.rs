@@ -200,6 +200,7 @@ impl Run {
             let id = sha256(&[b"submit", &number.to_le_bytes()]);
             let id = std::array::from_fn(|at| id[at]);
             let payload = v1::Batch {
+                project: String::new(),
                 commands: vec![command(Kind::SubmitArray(Box::new(submit)))],
                 linked: false,
             };

@@ -179,7 +179,7 @@ impl AccountPool {
         expires_ms: u64,
     ) -> Envelope {
         let commands = kinds.iter().map(|kind| Command { kind: Some(kind.clone()) }).collect();
-        let payload = Batch { commands, linked: false }.encode_to_vec();
+        let payload = Batch { commands, linked: false, project: String::new() }.encode_to_vec();
         self.signers[index].seal(self.cluster_id, COMMANDS, id, expires_ms, payload)
     }
 }

@@ -186,8 +186,13 @@ impl Population {
     pub fn batches(&mut self, envelopes: usize, batch: usize, advance_ms: u64) -> Vec<u8> {
         // Above 127 bytes, the length prefixes of the memo, transfer and command each take one more
         // byte.
-        let overhead =
-            v1::Batch { commands: vec![self.transfer(0, 1)], linked: false }.encoded_len() + 3;
+        let overhead = v1::Batch {
+            commands: vec![self.transfer(0, 1)],
+            linked: false,
+            project: String::new(),
+        }
+        .encoded_len()
+            + 3;
         let mut all = Vec::with_capacity(envelopes);
         for _ in 0..envelopes {
             let from = self.random_account();
@@ -285,7 +290,7 @@ impl Population {
             method: COMMANDS.into(),
             command_id: self.latest_command_id().to_vec(),
             expires_ms: self.now_ms + LIFE_MS,
-            payload: v1::Batch { commands, linked: false }.encode_to_vec(),
+            payload: v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec(),
             signature: vec![0x5a; 64],
         }
         .encode_to_vec()

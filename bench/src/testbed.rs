@@ -187,7 +187,7 @@ impl Testbed {
             .step_by(CAMPAIGN_UNITS)
             .map(|from| Command { kind: Some(campaign(from)) })
             .collect();
-        let payload = Batch { commands, linked: false }.encode_to_vec();
+        let payload = Batch { commands, linked: false, project: String::new() }.encode_to_vec();
         self.runs += 1;
         let admin = self.cluster.admin.as_ref().ok_or("the cluster has no admin")?;
         let id = people::command_id(self.runs, 0);

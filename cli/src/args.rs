@@ -1,8 +1,10 @@
 //! The command-line definition. The doc comments in this module and its submodules are the `--help`
 //! texts.
 
+mod access;
 mod account;
 mod admin;
+mod audit;
 mod block;
 mod catalog;
 mod certs;
@@ -19,7 +21,9 @@ mod job;
 mod listing;
 mod machine;
 mod market;
+mod notify;
 mod pool;
+mod portal;
 mod power;
 mod predict;
 mod proof;
@@ -37,9 +41,14 @@ mod table;
 mod train;
 mod train_market;
 mod trust;
+mod usage;
 
+pub(crate) use access::{AccessCommand, Expiry, KeySourceArgs, TermsArgs};
 pub(crate) use account::{AccountCommand, StatementArgs};
-pub(crate) use admin::{AdminCommand, BudgetsArgs, LimitsArgs, MoneyActionArgs, RetirementArgs};
+pub(crate) use admin::{
+    AdminCommand, BudgetsArgs, LimitsArgs, MoneyActionArgs, OversightCommand, RetirementArgs,
+};
+pub(crate) use audit::{AuditArgs, AuditCommand, ReplayArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
@@ -60,7 +69,9 @@ pub(crate) use job::{
 pub(crate) use listing::{JobFilterArgs, JobListArgs, PsArgs};
 pub(crate) use machine::{MachineCommand, RevokeArgs};
 pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
+pub(crate) use notify::NotifyCommand;
 pub(crate) use pool::PoolCommand;
+pub(crate) use portal::PortalCommand;
 pub(crate) use power::{PowerCommand, PowerPolicyArgs};
 pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
@@ -73,6 +84,7 @@ pub(crate) use storage::{StorageCommand, VolumeCommand};
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 pub(crate) use trust::TrustArgs;
+pub(crate) use usage::UsageArgs;
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};
@@ -110,6 +122,10 @@ pub(crate) struct Cli {
     /// `auditor` checks these acknowledgements against the log.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_ACKNOWLEDGEMENTS", value_name = "FILE", hide_short_help = true)]
     pub(crate) acknowledgements: Option<PathBuf>,
+    /// Project to which new jobs, rentals and purchases are attributed. `usage`, `ps` and `job list` show only
+    /// this project.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_PROJECT", value_name = "NAME", hide_short_help = true)]
+    pub(crate) project: Option<String>,
     /// Output format; `json` prints one JSON object on the last line.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_enum, default_value = "table")]
     pub(crate) output: Format,
@@ -140,7 +156,8 @@ pub(crate) enum Subcommands {
     ///
     /// This command verifies the cluster by its fingerprint, and stores it as the current context
     /// in your configuration directory. It copies your key (--key, or account.key in this
-    /// directory) or creates one, and opens an account for it.
+    /// directory) or creates one, and opens an account for it. With --sso, it gets a short-lived key
+    /// of your team instead.
     Login(LoginArgs),
     /// List, switch and remove the contexts that `login` has stored.
     #[command(subcommand)]
@@ -217,6 +234,19 @@ pub(crate) enum Subcommands {
     /// Create an account, show its balance and transfer money.
     #[command(subcommand)]
     Account(AccountCommand),
+    /// Give members of a team, or a CI system, limited keys for your account.
+    #[command(subcommand)]
+    Access(AccessCommand),
+    /// Report the computing time, storage and money that jobs have used.
+    ///
+    /// The report includes free jobs, and work that is still running. Days are those of UTC.
+    Usage(UsageArgs),
+    /// Get e-mail or webhooks about jobs, budgets, rentals, machines and disputes.
+    #[command(subcommand)]
+    Notify(NotifyCommand),
+    /// Run an organisation's service for single sign-on and notifications.
+    #[command(subcommand)]
+    Portal(PortalCommand),
     /// Get free test money (test networks only).
     Faucet {
         /// Amount to request, in MAI (the network's currency).
@@ -548,51 +578,5 @@ pub(crate) enum ArtifactCommand {
         /// Destination file; standard output by default.
         #[arg(long)]
         to: Option<PathBuf>,
-    },
-}
-
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct AuditArgs {
-    #[command(subcommand)]
-    pub(crate) verb: Option<AuditCommand>,
-    #[command(flatten)]
-    pub(crate) replay: ReplayArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ReplayArgs {
-    /// Starting point of the replay: `genesis`, a snapshot file (from `cluster snapshot save`), or
-    /// an epoch number (1 or higher). A snapshot is checked against the log and saves replaying the
-    /// entries before it. With an epoch number, the whole log is still replayed from genesis, but
-    /// the report covers only that epoch and later ones.
-    #[arg(long)]
-    pub(crate) from: Option<String>,
-    /// Audit the data directory of a stopped coordinator: first its archive files, then the rest of
-    /// its log.
-    #[arg(long, requires = "from")]
-    pub(crate) data: Option<PathBuf>,
-    /// Audit only a directory of sealed log archive files (segments).
-    #[arg(long, requires_all = ["from", "genesis"], conflicts_with = "data")]
-    pub(crate) segments: Option<PathBuf>,
-    /// Genesis file that the log must belong to; by default the genesis of the audited source.
-    #[arg(long, requires = "from")]
-    pub(crate) genesis: Option<PathBuf>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum AuditCommand {
-    /// Replay the log up to the end of a block, and report which of its signers were correct.
-    Block(AuditBlockArgs),
-    /// Repeat the coordinators' findings in a dispute. You must be able to read the dispute's job.
-    Dispute {
-        /// Dispute id, or a unique prefix of it.
-        dispute: String,
-    },
-    /// Export the genesis, log, accounts, statements and jobs for independent checks.
-    Export {
-        /// Destination directory, created if it does not exist.
-        #[arg(long)]
-        out: PathBuf,
     },
 }

@@ -1,5 +1,6 @@
 //! The client subcommands, with one module per subject.
 
+pub(crate) mod access;
 pub(crate) mod account;
 pub(crate) mod admin;
 pub(crate) mod array;
@@ -43,6 +44,7 @@ pub(crate) mod machine;
 pub(crate) mod manual;
 pub(crate) mod market;
 pub(crate) mod next;
+pub(crate) mod notify;
 pub(crate) mod order;
 mod output_printer;
 pub(crate) mod outputs;
@@ -50,6 +52,7 @@ mod paging;
 pub(crate) mod plan;
 pub(crate) mod pool;
 pub(crate) mod port;
+pub(crate) mod portal;
 pub(crate) mod power;
 pub(crate) mod predict;
 pub(crate) mod progress;
@@ -72,6 +75,7 @@ pub(crate) mod ssh;
 pub(crate) mod storage;
 pub(crate) mod top;
 pub(crate) mod train;
+pub(crate) mod usage;
 pub(crate) mod verify;
 pub(crate) mod volume;
 mod waiting;
@@ -104,6 +108,8 @@ pub(crate) struct CliContext {
     pub(crate) acknowledgements: Option<PathBuf>,
     /// The owners for whom the context encrypts jobs that name none.
     pub(crate) default_trust: Vec<String>,
+    /// The project of new work, which is empty if there is none.
+    pub(crate) project: String,
 }
 
 impl CliContext {
@@ -115,7 +121,8 @@ impl CliContext {
     pub(crate) async fn client(&self) -> Result<Client> {
         let client = crate::terminal::connect(&self.cluster, self.dialer.clone())
             .await?
-            .with_consistency(&self.read)?;
+            .with_consistency(&self.read)?
+            .with_project(&self.project)?;
         let client = client.with_acknowledgements(self.acknowledgements.clone());
         // Without a readable key, the client can still read public data.
         Ok(match keys::read(&self.key) {

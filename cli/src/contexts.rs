@@ -5,6 +5,7 @@
 //! current-context               the name of the current context
 //! contexts/NAME/context.toml    a `ContextRecord`
 //! contexts/NAME/account.key
+//! contexts/NAME/team-ID.key     the key that single sign-on renews for the team with this account id
 //! authorities/HASH.pem          a CA certificate, named after its contents
 //! ```
 //!
@@ -129,10 +130,50 @@ impl ContextStore {
         let former = path.exists().then(|| text::read(&path, FILE_BYTES_MAX)).transpose()?;
         let mut kept = None;
         if let Some(former) = former.filter(|former| former.trim() != text.trim()) {
-            let hash = hex::encode(&sha256(&[former.as_bytes()])[..8]);
-            replace(kept.insert(path.with_file_name(format!("former-{hash}.key"))), &former)?;
+            replace(kept.insert(former_path(&path, &former)), &former)?;
         }
         replace(&path, text).map(|()| kept)
+    }
+
+    /// Makes a team's key the context's key. Returns the file in which the former key is kept, unless that
+    /// key still has its own file.
+    pub(crate) fn select_key(&self, name: &str, file: &Path) -> Result<Option<PathBuf>> {
+        let (path, text) = (self.key_path(name), text::read(file, FILE_BYTES_MAX)?);
+        let others = fs::read_dir(path.with_file_name(""))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        if others.filter(|other| *other != path).any(|other| self.is_selected(name, &other)) {
+            return replace(&path, &text).map(|()| None);
+        }
+        self.save_key(name, &text)
+    }
+
+    /// Whether a file holds the context's key.
+    pub(crate) fn is_selected(&self, name: &str, file: &Path) -> bool {
+        let read = |path: &Path| text::read(path, FILE_BYTES_MAX).ok();
+        read(file).is_some_and(|text| Some(text) == read(&self.key_path(name)))
+    }
+
+    /// Moves a key that is no longer usable to another file, and returns that file.
+    pub(crate) fn set_aside(&self, file: &Path) -> Result<PathBuf> {
+        let text = text::read(file, FILE_BYTES_MAX)?;
+        let kept = former_path(file, &text);
+        replace(&kept, &text)?;
+        fs::remove_file(file)
+            .map_err(|error| Error::local(&format!("remove {}", file.display()), error))?;
+        Ok(kept)
+    }
+
+    pub(crate) fn create_directory(&self, name: &str) -> Result<()> {
+        let path = self.0.join("contexts").join(name);
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.map_err(|error| Error::local(&format!("create {}", path.display()), error))
+    }
+
+    pub(crate) fn team_key_path(&self, name: &str, account: &[u8]) -> PathBuf {
+        self.record_path(name).with_file_name(format!("team-{}.key", hex::encode(account)))
     }
 
     pub(crate) fn key_path(&self, name: &str) -> PathBuf {
@@ -166,6 +207,11 @@ impl ContextStore {
             names => format!(": the contexts are {}", names.join(", ")),
         }
     }
+}
+
+/// Returns the path under which a key file with this text is kept when it is replaced.
+fn former_path(file: &Path, text: &str) -> PathBuf {
+    file.with_file_name(format!("former-{}.key", hex::encode(&sha256(&[text.as_bytes()])[..8])))
 }
 
 /// Checks that a text can name a new context.

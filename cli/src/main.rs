@@ -185,6 +185,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 read: cli.read,
                 dialer: matrixai_client::rpc::dialer(tls_ca.as_deref())?,
                 acknowledgements: cli.acknowledgements,
+                project: cli.project.unwrap_or_default(),
                 default_trust: record.flatten().map(|record| record.trust).unwrap_or_default(),
             };
             if cli.defaulted.needs_cluster {
@@ -244,6 +245,10 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Cluster(subcommand) => commands::cluster::run(&context, subcommand).await,
         Subcommands::Admin(subcommand) => commands::admin::run(&context, subcommand).await,
         Subcommands::Account(subcommand) => commands::account::run(&context, subcommand).await,
+        Subcommands::Access(subcommand) => commands::access::run(&context, subcommand).await,
+        Subcommands::Usage(args) => commands::usage::run(&context, args).await,
+        Subcommands::Notify(subcommand) => commands::notify::run(&context, subcommand).await,
+        Subcommands::Portal(subcommand) => commands::portal::run(&context, subcommand).await,
         Subcommands::Faucet { amount } => commands::account::faucet(&context, &amount).await,
         Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
         Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,

@@ -11,7 +11,7 @@ use matrixai_client::{
     model::Evaluation,
     money::{self, wire_mai},
     proof::doubts,
-    receipt::split_speed,
+    receipt::{InHouseChecks, split_speed},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -53,8 +53,10 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
     text.extend(extras.model.map(|model| format!("Model     {}\n", model.display())));
     text.extend(time_line(job));
     text.push_str(&cost_lines(job));
-    let verdict = extras.upheld_challenge.as_ref().map_or_else(|| verdict(job), overturned);
-    text.push_str(&format!("Verified  {verdict}\n"));
+    let (label, verdict) =
+        if job.in_house { ("Checked", in_house_verdict(job)) } else { ("Verified", verdict(job)) };
+    let verdict = extras.upheld_challenge.as_ref().map_or(verdict, overturned);
+    text.push_str(&format!("{label:<10}{verdict}\n"));
     text.extend(views::rollback_text(job).map(|text| format!("Repeated  {text}\n")));
     if extras.tolerates > 0 {
         text.push_str(&tolerance_line(extras.tolerates.into()));
@@ -140,6 +142,10 @@ fn time_line(job: &v1::Job) -> Option<String> {
 }
 
 fn cost_lines(job: &v1::Job) -> String {
+    if job.in_house {
+        return "Cost      nothing: the job uses the account's own and borrowed machines\n"
+            .to_owned();
+    }
     let escrow = job.escrow.clone().unwrap_or_default();
     let [held, paid, fees, refunded] =
         [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
@@ -200,6 +206,27 @@ fn verdict(job: &v1::Job) -> String {
         _ if JobState::of(job).is_open() => "not yet: the job has not ended".to_owned(),
         _ => "no: the job ended before its proof was accepted".to_owned(),
     }
+}
+
+/// States how an in-house job was checked. Machines of one owner are not independent, so they do not verify it.
+fn in_house_verdict(job: &v1::Job) -> String {
+    if job.proof.as_ref().is_none_or(|proof| proof.verdict != "accepted") {
+        return verdict(job);
+    }
+    let checks = match InHouseChecks::of(job) {
+        InHouseChecks::Complete => {
+            "in-house: other machines of the same owner repeated a sample, bit for bit"
+        }
+        InHouseChecks::Partial => {
+            "partly in-house: no other machine was available for some of the sample"
+        }
+        InHouseChecks::Absent => "no: no other machine was available",
+    };
+    let caught = doubts::unchecked_work_of_caught_machines(job).map(|doubt| format!("; {doubt}"));
+    format!(
+        "{checks}{}\n          `matrixai proof verify --all` repeats the whole training independently",
+        caught.unwrap_or_default()
+    )
 }
 
 /// Names the command that prints the statistics. Only a settled job has a proof.

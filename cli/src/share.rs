@@ -118,8 +118,14 @@ async fn enrolment(
 ) -> Result<([u8; 32], Enrolment)> {
     let client = crate::terminal::connect(join, dialer).await?;
     let owner = owner.map(matrixai_client::convert::id).transpose()?;
-    if let Some(owner) = &owner {
-        client.account(owner).await?;
+    // A closed network answers only a machine that is enrolled already.
+    let is_closed = |error: &Error| error.name() == "network_closed";
+    let client = known.signer.iter().fold(client, |client, signer| client.with_reader(signer));
+    if let Some(owner) = &owner
+        && let Err(error) = client.account(owner).await
+        && !is_closed(&error)
+    {
+        return Err(error);
     }
     let cluster = client.cluster_id();
     let Some(machine) = known.machine else { return Ok((cluster, Enrolment::New)) };
@@ -129,7 +135,7 @@ async fn enrolment(
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
     let row = match ask!(client, market_client::MarketClient.explain_machine, request.clone()) {
         Ok(reply) => reply.machine,
-        Err(error) if error.name() == "not_found" => None,
+        Err(error) if error.name() == "not_found" || is_closed(&error) => None,
         Err(error) => return Err(error),
     };
     let enrolment = match row {

@@ -2,6 +2,7 @@
 //! (`docs/decisions/0046-streams.md`).
 
 use crate::output;
+use matrixai_client::rpc;
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, format::short_id};
 use matrixai_proto::{
     envelope::{self, STREAM_OPEN},
@@ -145,7 +146,7 @@ impl RemoteTask {
                 Ok(Err(StreamRefusal::Ended | StreamRefusal::NotRunning)) => {
                     return Err(lost("the task or its worker has stopped"));
                 }
-                Err(error) if error.name() == "permission_denied" => return Err(error),
+                Err(error) if rpc::is_denied(&error) => return Err(error),
                 // The cached ledger time is wrong after this computer has been suspended.
                 Ok(Err(_)) | Err(_) => self.client.invalidate_time(),
             }

@@ -99,7 +99,7 @@ pub(crate) async fn submit_all(
 ) -> Result<v1::SubmitReply, tonic::Status> {
     let state = shared.stale_view()?;
     let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
-    let payload = v1::Batch { commands, linked: false }.encode_to_vec();
+    let payload = v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec();
     let id = random().map_err(|_| tonic::Status::internal("the random source failed"))?;
     let expires_ms = shared.ledger_ms(&state) + ENVELOPE_TTL_MS;
     let envelope =

@@ -21,6 +21,7 @@ pub(crate) mod jobs;
 mod join_tokens;
 pub(crate) mod ledger;
 pub(crate) mod market;
+pub(crate) mod membership;
 mod message_timeout;
 mod peer_processes;
 pub(crate) mod power;
@@ -33,7 +34,9 @@ mod stdin;
 mod stopping;
 mod storage;
 mod streams;
+mod teams;
 mod transfer_slot;
+pub(crate) mod usage;
 mod witness;
 
 pub(crate) use convert::dispute as wire_dispute;
@@ -50,7 +53,7 @@ use matrixai_proto::{
         join_tokens_server::JoinTokensServer, ledger_server::LedgerServer,
         market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
         sharing_server::SharingServer, stdin_server::StdinServer, streams_server::StreamsServer,
-        witness_server::WitnessServer,
+        teams_server::TeamsServer, witness_server::WitnessServer,
     },
 };
 use matrixai_streams::Relay;
@@ -118,6 +121,7 @@ pub(crate) fn services(shared: &Shared, relay: Option<Relay>) -> Result<Routes, 
         .add(service!(JoinTokensServer, join_tokens::JoinTokensService, REQUEST_BYTES_MAX, redeeming: Arc::default()))
         .add(service!(LedgerServer, ledger::LedgerService, CHUNK_BYTES_MAX))
         .add(service!(AccountsServer, accounts::AccountsService, REQUEST_BYTES_MAX))
+        .add(service!(TeamsServer, teams::TeamsService, REQUEST_BYTES_MAX))
         .add(service!(MarketServer, market::MarketService, REQUEST_BYTES_MAX))
         .add(service!(PowerServer, power::PowerService, REQUEST_BYTES_MAX))
         .add(service!(BlocksServer, blocks::BlocksService, REQUEST_BYTES_MAX, fetching: Arc::default()))

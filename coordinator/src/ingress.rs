@@ -17,6 +17,7 @@ use matrixai_proto::{
     },
     v1::{self, Batch, Command, Envelope, PeerClaim, SessionClaim, SubmitReply, command::Kind},
 };
+use matrixai_protocol::access::{DELEGATED_KEY_DOMAIN, KEYS_PER_MEMBER_MAX};
 use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN, has_consented};
 use matrixai_state::{
     Outcome, Refusal, State, decode,
@@ -211,7 +212,11 @@ fn check_commands(envelope: &Envelope, state: &State) -> Result<Contents, Reject
     for command in &batch.commands {
         check_possession(envelope, command, state.cluster_id(), |key| owner(state, key))?;
     }
-    let jobs = batch.commands.iter().filter_map(|of| of.kind.as_ref()).flat_map(named_jobs);
+    let jobs = batch
+        .commands
+        .iter()
+        .filter_map(|of| of.kind.as_ref())
+        .flat_map(|kind| named_jobs(state, kind));
     let ended = match &batch.commands[..] {
         [Command { kind: Some(kind) }] if state.records_end() > 0 => {
             absent_from_market(state, kind)
@@ -334,6 +339,12 @@ pub(crate) fn verify_claim<M: prost::Message + Default>(
     if claim.method != method {
         return Err(Status::invalid_argument(format!("the claim's method must be {method:?}")));
     }
+    check_signed_claim(claim, state)?;
+    decode_strict(&claim.payload).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// Checks a claim's signature, its cluster and that it has not expired.
+pub(crate) fn check_signed_claim(claim: &Envelope, state: &State) -> Result<(), Status> {
     signed(claim)?;
     if claim.cluster_id != *state.cluster_id() {
         return Err(unauthenticated("wrong_cluster", "the claim was signed for another cluster"));
@@ -341,7 +352,7 @@ pub(crate) fn verify_claim<M: prost::Message + Default>(
     if claim.expires_ms < state.now_ms() {
         return Err(unauthenticated("expired", "the claim has expired; sign a new one"));
     }
-    decode_strict(&claim.payload).map_err(|error| Status::invalid_argument(error.to_string()))
+    Ok(())
 }
 
 /// Checks that a claim expires no further ahead than an envelope may. A new replica's ledger time
@@ -383,6 +394,21 @@ pub(crate) fn check_possession(
         Some(Kind::RecoverAccount(c)) => {
             let Ok(account) = c.account.as_slice().try_into() else { return Ok(()) };
             (ACCOUNT_KEY_DOMAIN, &c.new_key, &c.possession, Some(AccountId(account)))
+        }
+        Some(Kind::GrantAccess(c)) => {
+            // The state machine refuses any other signer, and more keys than a member can have.
+            let account = match owner_of(&signer) {
+                Owner::Account(account) | Owner::Retired(account) => account,
+                Owner::Nobody => AccountId::of_key(cluster_id, &signer).0,
+                Owner::Machine(_) | Owner::Node(_) => return Ok(()),
+            };
+            let consents = |of: &matrixai_proto::v1::DelegatedKey| {
+                has_consented(&of.key, DELEGATED_KEY_DOMAIN, cluster_id, &account, &of.possession)
+            };
+            let is_valid = c.keys.iter().take(KEYS_PER_MEMBER_MAX).all(consents);
+            return is_valid
+                .then_some(())
+                .ok_or_else(|| Rejection::Unauthenticated(bad_possession()));
         }
         _ => return Ok(()),
     };

@@ -5,6 +5,7 @@
 //! `actors/peers.rs`, so that a large artifact never delays a heartbeat.
 
 use crate::{artifacts::peers, clock, directory::Directory, quorum::Peer};
+use matrixai_proto::membership::{MemberChannel, Membership};
 use matrixai_proto::{
     envelope::{self, PEER, Signer},
     v1::{Envelope, PeerClaim},
@@ -18,7 +19,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::watch;
-use tonic::transport::Channel;
 
 /// The lifetime of the signed claim that authenticates this coordinator to another, in
 /// milliseconds.
@@ -38,8 +38,10 @@ pub(crate) struct Links {
     /// A random id that distinguishes this process from another with the same node key.
     process: [u8; 8],
     cluster: OnceLock<Cluster>,
+    /// The claim that lets this node forward reads within a closed network.
+    membership: Membership,
     /// The channel to each coordinator, with the address that it was created for.
-    channels: Mutex<BTreeMap<u64, (String, Channel)>>,
+    channels: Mutex<BTreeMap<u64, (String, MemberChannel)>>,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,7 @@ impl Links {
             dialer,
             process,
             cluster: OnceLock::new(),
+            membership: Membership::default(),
             channels: Mutex::default(),
         })
     }
@@ -77,18 +80,19 @@ impl Links {
         directory: Arc<Directory>,
         views: watch::Receiver<Arc<State>>,
     ) -> Result<(), String> {
+        self.membership.set(&self.signer, id, &[]);
         let cluster = Cluster { id, node, era, directory, views };
         self.cluster.set(cluster).map_err(|_| "the peer links have already been started".to_owned())
     }
 
     /// Returns a channel to another coordinator's current address. This must be called within the
     /// tokio runtime that will drive the channel.
-    pub(crate) fn channel(&self, to: u64) -> Option<Channel> {
+    pub(crate) fn channel(&self, to: u64) -> Option<MemberChannel> {
         let cluster = self.cluster.get().filter(|cluster| cluster.node != to)?;
         self.connection(&cluster.directory.peer(to)?)
     }
 
-    fn connection(&self, to: &Peer) -> Option<Channel> {
+    fn connection(&self, to: &Peer) -> Option<MemberChannel> {
         // Poisoning is ignored because the map is always consistent.
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = channels.get(&to.id).filter(|(address, _)| *address == to.grpc)
@@ -97,7 +101,7 @@ impl Links {
         }
         match self.node_endpoint(to.id, &to.grpc, &to.key) {
             Ok(line) => {
-                let channel = line.lazy();
+                let channel = self.membership.channel(line.lazy());
                 channels.insert(to.id, (to.grpc.clone(), channel.clone()));
                 Some(channel)
             }

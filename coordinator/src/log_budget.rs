@@ -124,7 +124,7 @@ impl LogBudget {
     fn charge(&self, state: &State, key: &Key, bytes: u64, is_small: bool) -> Result<(), Refusal> {
         let (is_unfunded, share) = match state.key_role(key) {
             Some(Signer::Node(_)) => return Ok(()),
-            Some(Signer::Account(account)) => {
+            Some(Signer::Account(account) | Signer::Delegate(account, _)) => {
                 (state.is_unfunded(account), if is_small { Share::Whole } else { Share::NewWork })
             }
             // A buyer pays for a rented machine, whose pay may depend on its reports and its moves.

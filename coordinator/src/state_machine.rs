@@ -337,7 +337,7 @@ impl StateMachine {
 /// Returns the account, machine or node that owns a key.
 pub(crate) fn owner(state: &State, key: &Key) -> Owner {
     match state.key_role(key) {
-        Some(Signer::Account(account)) => Owner::Account(account.0),
+        Some(Signer::Account(account) | Signer::Delegate(account, _)) => Owner::Account(account.0),
         Some(Signer::Machine(machine, _)) => Owner::Machine(machine.0),
         Some(Signer::Node(node)) => Owner::Node(node.0),
         None => {

@@ -7,6 +7,7 @@ mod api;
 mod connections;
 mod gateway;
 mod live;
+mod membership;
 
 use crate::{
     grpc::{self, Routes},
@@ -104,17 +105,21 @@ pub(crate) fn server(
 /// Registers the routes that only a coordinator serves. Other paths and methods fall through to the
 /// pages, which refuse them.
 fn routes(service: &mut ServiceConfig) {
+    let resource =
+        |path: &str| web::resource(path).guard(guard::Any(guard::Get()).or(guard::Head()));
+    // These routes stay open in a closed network. They name no account, machine or job, and their clients are
+    // probes, scrapers and newcomers, which cannot sign claims.
+    service.service(resource("/metrics").to(metrics));
+    service.service(resource("/download/matrixai").to(executable));
+    service.service(resource("/api/status").to(api::status));
     macro_rules! get {
         ($path:literal, $handler:expr) => {
             service.service(
-                web::resource($path).guard(guard::Any(guard::Get()).or(guard::Head())).to($handler),
+                resource($path).to($handler).wrap(middleware::from_fn(membership::require)),
             );
         };
     }
     get!("/live", live::feed);
-    get!("/metrics", metrics);
-    get!("/download/matrixai", executable);
-    get!("/api/status", api::status);
     get!("/api/machines", api::machines);
     get!("/api/offers", api::offers);
     get!("/api/power", api::power);

@@ -17,17 +17,22 @@ use tonic::{
     client::GrpcService,
     codegen::{Body as HttpBody, Bytes, StdError, tokio_stream},
     metadata::{MetadataMap, MetadataValue},
-    transport::Channel,
 };
 
 /// Asks a coordinator whether it has an artifact, or how much of an interrupted upload it kept.
 ///
 /// # Errors
 /// Returns the status of a failed call.
-pub async fn stat(
-    channel: Channel,
+pub async fn stat<C>(
+    channel: C,
     request: impl IntoRequest<v1::StatRequest>,
-) -> Result<v1::StatReply, Status> {
+) -> Result<v1::StatReply, Status>
+where
+    C: GrpcService<Body>,
+    C::Error: Into<StdError>,
+    C::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+    <C::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+{
     Ok(ArtifactsClient::new(channel).stat(request).await?.into_inner())
 }
 
@@ -36,8 +41,8 @@ pub async fn stat(
 ///
 /// # Errors
 /// Returns the status of a failed call. [`stat`] then gives the offset at which to resume.
-pub async fn upload<B>(
-    channel: Channel,
+pub async fn upload<B, C>(
+    channel: C,
     header: v1::PutHeader,
     bytes: Arc<B>,
     chunk_bytes: usize,
@@ -45,6 +50,10 @@ pub async fn upload<B>(
 ) -> Result<v1::PutReply, Status>
 where
     B: AsRef<[u8]> + Send + Sync + ?Sized + 'static,
+    C: GrpcService<Body>,
+    C::Error: Into<StdError>,
+    C::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+    <C::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
 {
     let size = B::as_ref(&bytes).len();
     let start = usize::try_from(header.offset).unwrap_or(size);

@@ -12,6 +12,13 @@ pub const HEARTBEAT: &str = "heartbeat";
 pub const ARTIFACT_PUT: &str = "artifact.put";
 /// Method of an envelope that carries a [`crate::v1::ReadClaim`].
 pub const READ: &str = "read";
+/// The method of a claim without a payload, with which a caller shows that it belongs to a closed network.
+pub const MEMBER: &str = "member";
+/// The gRPC metadata key under which a request carries that claim, as an encoded envelope.
+pub const MEMBER_METADATA: &str = "matrixai-member-bin";
+/// The maximum time by which that claim's expiry may be ahead of ledger time, in ms. It can be long, because
+/// each use checks that the key is still valid.
+pub const MEMBER_AHEAD_MS_MAX: u64 = 86_400_000;
 /// Method of an envelope with which a job's owner writes the job's standard input.
 pub const STDIN_WRITE: &str = "stdin.write";
 /// The method of a claim with which a job's owner opens a stream to one of its tasks, or a

@@ -25,6 +25,8 @@ pub mod envelope;
 pub mod forwarding;
 #[cfg(feature = "signing")]
 pub mod heartbeat;
+#[cfg(all(feature = "grpc", feature = "signing"))]
+pub mod membership;
 pub mod records;
 pub mod referee;
 pub mod results;

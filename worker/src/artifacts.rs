@@ -16,6 +16,7 @@ use crate::sealer::Sealer;
 use cache::CacheKey;
 use matrixai_encryption::{Cipher, HashMask};
 use matrixai_model::WeightFile;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
     envelope::SignatureError,
@@ -25,7 +26,7 @@ use matrixai_protocol::array::Vault;
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::{fs::OpenOptions, io::AsyncWriteExt as _, time::timeout};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Status};
 
 /// The number of bytes in one upload message. The protocol allows at most 1 MiB.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -329,7 +330,7 @@ impl Artifacts {
     /// Starts or resumes a download at one coordinator.
     async fn get_from(
         &self,
-        channel: Channel,
+        channel: MemberChannel,
         hash: &Hash,
         limit: u64,
         destination: &mut Destination<'_>,
@@ -481,7 +482,7 @@ impl Artifacts {
 
     async fn put_at(
         &self,
-        channel: Channel,
+        channel: MemberChannel,
         hash: &Hash,
         bytes: &Arc<[u8]>,
         purpose: Purpose,
@@ -513,7 +514,7 @@ impl Artifacts {
 
     async fn upload(
         &self,
-        channel: Channel,
+        channel: MemberChannel,
         hash: &Hash,
         bytes: &Arc<[u8]>,
         offset: u64,

@@ -389,7 +389,8 @@ fn optional<const N: usize>(
 
 /// Creates a report to the ledger that contains one command.
 pub fn report(key: &str, part: u32, command: Kind) -> Report {
-    let batch = v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false };
+    let batch =
+        v1::Batch { commands: vec![v1::Command { kind: Some(command) }], ..v1::Batch::default() };
     Report { key: key.to_owned(), part, payload: batch.encode_to_vec() }
 }
 

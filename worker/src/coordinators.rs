@@ -5,6 +5,7 @@
 mod trust;
 
 use crate::identity::write_atomically;
+use matrixai_proto::membership::{MemberChannel, Membership};
 use matrixai_proto::voters::Trust;
 use matrixai_transport::{AddressError, DialTarget, Dialer, ServerIdentity};
 use std::{
@@ -13,7 +14,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
     time::Duration,
 };
-use tonic::transport::Channel;
 
 /// The maximum number of known coordinators. Further addresses are ignored.
 pub(crate) const COORDINATORS_MAX: usize = 64;
@@ -27,6 +27,8 @@ pub(crate) struct Coordinators {
     configured_count: usize,
     known: RwLock<CoordinatorList>,
     trust: Mutex<Trust>,
+    /// The claim that every call carries, for the case that the network is closed.
+    pub(crate) membership: Membership,
     /// The file in which the addresses are saved for the next start.
     file: PathBuf,
 }
@@ -54,7 +56,7 @@ pub(crate) struct Coordinator {
     pub(crate) target: DialTarget,
     /// The channel for individual calls. It connects on demand, and reconnects after a failure or a
     /// keep-alive timeout.
-    pub(crate) channel: Channel,
+    pub(crate) channel: MemberChannel,
 }
 
 impl Coordinators {
@@ -65,7 +67,10 @@ impl Coordinators {
         timeout: Duration,
         data: &Path,
     ) -> Result<Self, AddressError> {
-        let new = |address: &String| Coordinator::new(address, dialer, timeout).map(Arc::new);
+        let membership = Membership::default();
+        let new = |address: &String| {
+            Coordinator::new(address, dialer, timeout, &membership).map(Arc::new)
+        };
         let all = addresses.iter().map(new).collect::<Result<Vec<_>, _>>()?;
         let known = RwLock::new(CoordinatorList { all, preferred: 0 });
         // Addresses that come only from the saved file do not count as configured, so they may be
@@ -78,6 +83,7 @@ impl Coordinators {
             configured_count,
             known,
             trust: Mutex::default(),
+            membership,
             file: data.join(FILE),
         };
         // Add the saved addresses, since the configured coordinator may be gone. If the two lists
@@ -137,7 +143,8 @@ impl Coordinators {
             }
             let created = match earlier.iter().find(|entry| entry.address == *address) {
                 Some(same) => Ok(Arc::clone(same)),
-                None => Coordinator::new(address, &self.dialer, self.timeout).map(Arc::new),
+                None => Coordinator::new(address, &self.dialer, self.timeout, &self.membership)
+                    .map(Arc::new),
             };
             match created {
                 Ok(coordinator) => known.all.push(coordinator),
@@ -165,11 +172,16 @@ impl Coordinators {
 }
 
 impl Coordinator {
-    fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
+    fn new(
+        address: &str,
+        dialer: &Dialer,
+        timeout: Duration,
+        membership: &Membership,
+    ) -> Result<Self, AddressError> {
         let target = dialer
             .target(address, ServerIdentity::Host)?
             .configure(|endpoint| endpoint.connect_timeout(timeout));
-        let channel = target.clone().with_keep_alive().lazy();
+        let channel = membership.channel(target.clone().with_keep_alive().lazy());
         Ok(Self { address: address.to_owned(), target, channel })
     }
 }

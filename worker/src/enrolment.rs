@@ -44,7 +44,7 @@ impl Enrolment {
         let enrol = self.command(sealer, &account);
         let batch = Batch {
             commands: vec![Command { kind: Some(Kind::EnrolMachine(enrol)) }],
-            linked: false,
+            ..Batch::default()
         };
         let (id, expires_ms) = (random()?, sealer.expires_ms());
         Ok(Some(owner.seal(*sealer.cluster_id(), COMMANDS, id, expires_ms, batch.encode_to_vec())))

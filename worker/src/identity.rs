@@ -141,6 +141,8 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
 pub struct StoredIdentity {
     /// The machine's ID, or `None` before the worker has first contacted its cluster.
     pub machine: Option<[u8; 20]>,
+    /// The machine's key, with which a closed network can be read.
+    pub signer: Option<Signer>,
     /// The cluster's ID, or `None` before the first contact with a coordinator.
     pub cluster: Option<Hash>,
     /// Whether the machine is enrolled under an account.
@@ -157,14 +159,12 @@ impl StoredIdentity {
     pub fn read(data: &Path) -> Result<Self, IdentityError> {
         let format = read_format(data)?;
         let (cluster, key) = (parse_hash(&format.cluster_id), data.join(KEY_FILE));
-        let machine = match cluster {
-            Some(cluster) if key.exists() => {
-                Some(machine_id(&cluster, &read_key(&key)?.public_key()))
-            }
-            _ => None,
-        };
+        let signer = (cluster.is_some() && key.exists()).then(|| read_key(&key)).transpose()?;
         Ok(Self {
-            machine,
+            machine: cluster
+                .zip(signer.as_ref())
+                .map(|(cluster, key)| machine_id(&cluster, &key.public_key())),
+            signer,
             cluster,
             enrolled: format.enrolled,
             coordinators: saved_addresses(data),

@@ -76,6 +76,7 @@ use identity::{DataDir, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
 use matrixai_proto::v1;
+use matrixai_protocol::access::TEAMS_RULES_VERSION;
 use matrixai_protocol::{Hash, ids::machine_id, language::MARKED_ANSWERS_RULES_VERSION};
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
@@ -89,6 +90,7 @@ use self_test::tested_kernels;
 use session::{Confirmer, CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use shutdown::{GracePeriod, signals};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{
     io::{self, IsTerminal as _},
     process::ExitCode,
@@ -282,6 +284,7 @@ async fn run_worker(
     data_dir.bind_to_cluster(cluster, &address)?;
 
     let machine_key = signer.public_key();
+    coordinators.membership.set(&signer, cluster, &[]);
     let sealer = Arc::new(Sealer::new(signer, cluster, Arc::clone(&clock)));
     let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), timeout)
         .with_model_cache(models);
@@ -339,6 +342,7 @@ async fn run_worker(
         own_share: config.own_share,
         next_own_unit_at: watch::Sender::new(tokio::time::Instant::now()),
         block_check: config.block_check,
+        reports_cpu_time: AtomicBool::new(false),
     });
     let mut enrolment = enrolment::Enrolment::new(data_dir, config.owner_key, inventory);
     enrolment.check()?;
@@ -407,7 +411,7 @@ async fn run_worker(
     let streams = TaskStreams::new(
         tasks,
         (meshes, Arc::clone(&arrays.swarms)),
-        coordinators.dialer().clone(),
+        &coordinators,
         (owner_check, env.keys.clone()),
     );
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
@@ -465,6 +469,8 @@ async fn run_worker(
                     let v1::Welcome {
                         takes_features, takes_disputes: disputes, rules_version, ..
                     } = *welcomes.borrow();
+                    let has_teams = rules_version >= TEAMS_RULES_VERSION;
+                    env.reports_cpu_time.store(has_teams, Ordering::Relaxed);
                     let features = || v1::Features {
                         models_on_gpu,
                         disputes,
@@ -473,6 +479,7 @@ async fn run_worker(
                         encryption: disputes,
                         marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
                         shares_inputs: disputes && config.artifacts.share,
+                        delegated_keys: has_teams,
                         ..arrays.containers.features()
                     };
                     declaration.set_features(takes_features.then(features));

@@ -1,7 +1,8 @@
 //! Verifies that the machine's owner has signed a program, for a worker with `programs = "owner"`.
 //!
 //! The evidence is the envelope that submitted the job. The worker learns the owner's keys once, together with the
-//! jobs that are older than such evidence. From then on it follows only signed changes of those keys.
+//! jobs that are older than such evidence. From then on it follows only signed changes of those keys, and the
+//! signed grants by which they let members submit jobs.
 
 use crate::{
     agent::Array,
@@ -9,6 +10,7 @@ use crate::{
     identity::write_atomically,
     sealer::Sealer,
 };
+use matrixai_encryption::ownership::delegations;
 use matrixai_proto::{
     bounded, decode_strict,
     endorsement::REPLY_BYTES_MAX,
@@ -18,12 +20,12 @@ use matrixai_proto::{
 use matrixai_protocol::{
     Hash,
     array::{Custody, Program, Work},
-    ids::machine_id,
+    ids::{account_id, machine_id},
     sha256,
 };
 use prost::Message as _;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -46,6 +48,8 @@ struct Signed {
     /// The owner's keys and recovery keys since the baseline. Earlier ones stay, because their jobs continue.
     keys: BTreeSet<Vec<u8>>,
     account: Vec<u8>,
+    /// The expiry of each delegated key that may submit jobs, in ledger ms. Such a key changes no other keys.
+    delegates: BTreeMap<Vec<u8>, u64>,
     /// The digests of programs, and the hashes of appended input lines.
     digests: BTreeSet<Hash>,
 }
@@ -55,7 +59,7 @@ impl Signed {
         let mut signed = Self {
             keys: baseline.keys.iter().cloned().collect(),
             account: baseline.account.clone(),
-            digests: BTreeSet::new(),
+            ..Self::default()
         };
         baseline.jobs.iter().for_each(|job| signed.add_job(job.clone()));
         signed
@@ -83,26 +87,46 @@ impl Signed {
             .filter_map(|bytes| decode_strict(bytes).ok())
             .filter(is_command)
             .collect();
+        let mut has_grants = false;
         while let Some(at) = waiting.iter().position(|of| self.keys.contains(&of.key)) {
-            let next = waiting.swap_remove(at);
-            let batch = envelope::verify(&next)
-                .ok()
-                .and_then(|_| bounded::decode::<v1::Batch>(&next.payload).ok());
-            for command in batch.unwrap_or_default().commands {
-                match command.kind {
-                    Some(Kind::SubmitArray(job)) => self.add_job(*job),
-                    Some(Kind::AppendTasks(append)) => {
-                        self.digests.extend(Hash::try_from(append.lines).ok())
-                    }
-                    Some(Kind::RotateKey(rotation)) => drop(self.keys.insert(rotation.new_key)),
+            for command in commands_of(&waiting.swap_remove(at)) {
+                match command {
+                    Kind::RotateKey(rotation) => drop(self.keys.insert(rotation.new_key)),
                     // One recovery key may serve several accounts.
-                    Some(Kind::RecoverAccount(recovery)) if recovery.account == self.account => {
+                    Kind::RecoverAccount(recovery) if recovery.account == self.account => {
                         self.keys.extend([recovery.new_key, recovery.recovery_key]);
                     }
-                    _ => {}
+                    Kind::GrantAccess(_) => has_grants = true,
+                    other => self.add_work(other),
                 }
             }
         }
+        if waiting.is_empty() && !has_grants {
+            return;
+        }
+        let delegated = delegations(cluster, |key| self.keys.contains(key), encoded);
+        self.delegates.extend(
+            delegated
+                .into_iter()
+                .filter(|(_, of)| of.submits)
+                .map(|(key, of)| (key, of.expires_ms)),
+        );
+        waiting.retain(|of| self.delegates.contains_key(&of.key));
+        waiting.iter().flat_map(commands_of).for_each(|command| self.add_work(command));
+    }
+
+    fn add_work(&mut self, command: Kind) {
+        match command {
+            Kind::SubmitArray(job) => self.add_job(*job),
+            Kind::AppendTasks(append) => self.digests.extend(Hash::try_from(append.lines).ok()),
+            _ => {}
+        }
+    }
+
+    /// Returns whether a key may open a shell at this ledger time.
+    fn may_connect(&self, key: &[u8], now_ms: u64) -> bool {
+        self.keys.contains(key)
+            || self.delegates.get(key).is_some_and(|expires_ms| now_ms < *expires_ms)
     }
 
     fn covers(&self, array: &Array) -> bool {
@@ -116,6 +140,14 @@ impl Signed {
             has_dependencies,
         )) && program.more_lines.iter().all(|(_, lines)| self.digests.contains(lines))
     }
+}
+
+/// Returns the commands of an envelope, or none if its signature is invalid.
+fn commands_of(signed: &v1::Envelope) -> Vec<Kind> {
+    let batch = envelope::verify(signed)
+        .ok()
+        .and_then(|_| bounded::decode::<v1::Batch>(&signed.payload).ok());
+    batch.unwrap_or_default().commands.into_iter().filter_map(|command| command.kind).collect()
 }
 
 /// Returns the hash of what a job runs, without the parts that the ledger fills in.
@@ -239,7 +271,7 @@ impl OwnerCheck {
                 is_answered |=
                     reply.as_ref().err().is_none_or(|status| status.code() == Code::Unimplemented);
                 if let (Ok(reply), Some((baseline, signed))) = (reply, &mut *self.known()) {
-                    if signed.digests.len() > VERIFIED_MAX {
+                    if signed.digests.len() + signed.delegates.len() > VERIFIED_MAX {
                         *signed = Signed::new(baseline);
                     }
                     signed.add(self.sealer.cluster_id(), &reply.envelopes);
@@ -273,7 +305,12 @@ impl OwnerCheck {
                 && bounded::decode(&of.payload).is_ok_and(|signed: v1::StreamClaim| signed == claim)
                 && envelope::verify(of).is_ok()
         });
-        self.proves(&claim.job, |signed| signer.is_some_and(|of| signed.keys.contains(&of.key)))
+        let key = signer.and_then(|of| <[u8; 32]>::try_from(of.key.as_slice()).ok());
+        // The grants of a delegated key are kept under the id that its own account would have.
+        let subject =
+            key.map_or(claim.job, |key| account_id(self.sealer.cluster_id(), &key).into());
+        let now_ms = self.sealer.ledger_ms();
+        self.proves(&subject, |signed| key.is_some_and(|key| signed.may_connect(&key, now_ms)))
             .await
     }
 }

@@ -45,6 +45,11 @@ impl Sealer {
         self.signer.public_key()
     }
 
+    /// Returns the estimated ledger time, in ms.
+    pub(crate) fn ledger_ms(&self) -> u64 {
+        self.clock.ledger_ms()
+    }
+
     /// Returns the ledger time at which an envelope signed now expires.
     pub(crate) fn expires_ms(&self) -> u64 {
         self.clock.ledger_ms().saturating_add(ENVELOPE_LIFETIME_MS)

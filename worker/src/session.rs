@@ -20,6 +20,7 @@ use crate::sealer::Sealer;
 use crate::shell::Outlet;
 use crate::streams::TaskStreams;
 use confirming::Hint;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
@@ -37,7 +38,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming, metadata::MetadataValue, transport::Channel};
+use tonic::{Status, Streaming, metadata::MetadataValue};
 
 /// The response header in which a coordinator reports the IPv4 address that a session comes from
 /// (`coordinator/src/grpc/agent.rs`).
@@ -414,10 +415,10 @@ impl CoordinatorStatus {
 
 /// Asks a coordinator which cluster it belongs to.
 pub(crate) async fn cluster_of(
-    channel: Channel,
+    channel: impl Into<MemberChannel>,
     timeout: Duration,
 ) -> Result<CoordinatorStatus, SessionError> {
-    let mut client = ClusterClient::new(channel);
+    let mut client = ClusterClient::new(channel.into());
     let status = with_timeout(timeout, client.get_status(GetStatusRequest {})).await??.into_inner();
     let cluster = status.cluster_id.try_into().map_err(|_| SessionError::NoCluster)?;
     let own = status.nodes.iter().find(|node| node.id == status.node).or(status.nodes.first());

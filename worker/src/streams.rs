@@ -6,16 +6,20 @@
 //! sandbox. The worker only copies those bytes. A task that serves a model takes the whole stream
 //! instead.
 
+mod revocation;
+
 use crate::job_keys::JobKeys;
 use crate::swarm::{Swarm, Swarms};
 use crate::{
+    coordinators::Coordinators,
     mesh::{LinkInbox, Meshes, relay_route},
     owner::OwnerCheck,
     run::{RunningTasks, TaskAccess, TaskKey},
 };
-use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamOffer, StreamRefusal};
+use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamHolder, StreamOffer, StreamRefusal};
 use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, ResumableStream, resumable};
 use matrixai_transport::Dialer;
+use revocation::Revocations;
 use std::{
     collections::BTreeMap,
     future::pending,
@@ -53,6 +57,7 @@ pub(crate) struct TaskStreams {
     /// The channel through which each open stream gets its next link.
     open: Mutex<BTreeMap<StreamKey, mpsc::Sender<Link>>>,
     waiting_endpoints: Arc<Semaphore>,
+    revocations: Arc<Revocations>,
 }
 
 /// The use of an accepted link: a new stream to a task, a stream that resumes, a gang's mesh, or
@@ -68,7 +73,7 @@ impl TaskStreams {
     pub(crate) fn new(
         tasks: RunningTasks,
         (meshes, swarms): (Arc<Meshes>, Arc<Swarms>),
-        dialer: Dialer,
+        coordinators: &Arc<Coordinators>,
         (owner_check, keys): (Option<Arc<OwnerCheck>>, JobKeys),
     ) -> Arc<Self> {
         let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
@@ -76,7 +81,8 @@ impl TaskStreams {
             tasks,
             meshes,
             swarms,
-            dialer,
+            dialer: coordinators.dialer().clone(),
+            revocations: Revocations::start(coordinators),
             owner_check,
             keys,
             open: Mutex::default(),
@@ -134,12 +140,17 @@ impl TaskStreams {
                 StreamRefusal::Failed
             })?;
         let addresses = endpoint.addresses().iter().map(ToString::to_string).collect();
+        let holder = offer
+            .signed_claim
+            .map(|signed| StreamHolder { job: claim.job.clone(), key: signed.key });
         tokio::spawn(async move {
             let accepted = endpoint.accept(&client).await;
             drop(waiting);
             match (accepted, target) {
                 (accepted, LinkTarget::Gang(inbox)) => drop(inbox.send(accepted).await),
-                (Ok(link), LinkTarget::New(task, _permit)) => self.serve(key, &task, link).await,
+                (Ok(link), LinkTarget::New(task, _permit)) => {
+                    self.serve(key, &task, link, holder).await
+                }
                 (Ok(link), LinkTarget::Peer(swarm)) => Swarm::serve(swarm, link).await,
                 (Ok(link), LinkTarget::Existing(links)) => drop(links.send(link).await),
                 (Err(error), _) => {
@@ -164,7 +175,13 @@ impl TaskStreams {
     }
 
     /// Serves a stream from its first link until it ends.
-    async fn serve(&self, key: StreamKey, task: &TaskAccess, first: Link) {
+    async fn serve(
+        &self,
+        key: StreamKey,
+        task: &TaskAccess,
+        first: Link,
+        holder: Option<StreamHolder>,
+    ) {
         let (sender, links) = mpsc::channel(1);
         self.open().insert(key.clone(), sender);
         let (job, index) = (hex::encode(key.0.0), key.0.1);
@@ -185,6 +202,9 @@ impl TaskStreams {
             () = carry(&carrier, first, links) => {}
             () = served => {}
             () = expired => {}
+            () = self.revocations.wait(holder) => {
+                tracing::info!(job, task = index, "ending a stream whose key has lost its authorisation");
+            }
         }
         self.open().remove(&key);
     }

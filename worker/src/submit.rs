@@ -43,8 +43,8 @@ pub(crate) async fn submit(
     sealer: &Sealer,
     command: Kind,
 ) -> Result<(), SubmitError> {
-    let batch =
-        Batch { commands: vec![Command { kind: Some(command) }], linked: false }.encode_to_vec();
+    let batch = Batch { commands: vec![Command { kind: Some(command) }], ..Batch::default() }
+        .encode_to_vec();
     // Reuse one envelope for every attempt, so that the command is applied only once.
     let envelope = sealer.commands(random()?, batch);
     let mut last = Status::unavailable("no coordinator address is known");

@@ -221,7 +221,11 @@ impl Network {
         let mut command_id = vec![0; 8];
         command_id.extend(self.envelopes.to_le_bytes());
         let commands = kinds.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
-        self.sealed(key, command_id, v1::Batch { commands, linked: false }.encode_to_vec())
+        self.sealed(
+            key,
+            command_id,
+            v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec(),
+        )
     }
 
     fn sealed(&self, key: Hash, command_id: Vec<u8>, payload: Vec<u8>) -> Vec<u8> {

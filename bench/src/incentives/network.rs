@@ -403,6 +403,7 @@ impl Network {
             command_id: self.envelopes.to_be_bytes().to_vec(),
             expires_ms: self.now_ms + 30_000,
             payload: v1::Batch {
+                project: String::new(),
                 commands: vec![v1::Command { kind: Some(command) }],
                 linked: false,
             }

@@ -372,6 +372,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
             ..v1::OrderTerms::default()
         };
         Kind::SubmitTraining(v1::SubmitTraining {
+            in_house: false,
             trust: None,
             name: "book".into(),
             verifier_query: String::new(),

@@ -153,7 +153,7 @@ impl Clients {
         let commands: Vec<_> =
             request.commands.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         let linked = commands.len() > 1 && self.next.is_multiple_of(2);
-        let mut payload = Batch { commands, linked }.encode_to_vec();
+        let mut payload = Batch { commands, linked, project: String::new() }.encode_to_vec();
         if request.garbage {
             payload.push(0xff);
         }

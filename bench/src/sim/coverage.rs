@@ -29,11 +29,23 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 3] = [
+const NOT_SIMULATED: [(&str, &str); 12] = [
     ("ReportStorage", "simulated coordinators have no artifact store to measure"),
     ("PardonMachine", "the checks of payments recognise a convicted machine by its suspension"),
+    ("GrantAccess", MEMBERS),
+    ("RevokeAccess", MEMBERS),
+    ("SuspendAccount", OVERSIGHT),
+    ("AdmitAccounts", OVERSIGHT),
+    ("SetMembership", OVERSIGHT),
+    ("CancelJobs", OVERSIGHT),
+    ("DrainMachine", OVERSIGHT),
+    ("DeleteData", OVERSIGHT),
+    ("SetPortal", "the URL changes nothing else in the state"),
     ("ReplaceNode", "simulated administrators send its addition, promotion and removal separately"),
 ];
+
+const MEMBERS: &str = "simulated customers sign with their accounts' own keys";
+const OVERSIGHT: &str = "the checks of progress expect that nobody else stops a customer's work";
 
 /// A situation that a campaign must reach, because a check would otherwise pass without having
 /// tested anything.

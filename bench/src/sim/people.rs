@@ -331,6 +331,7 @@ impl SimulatedUsers {
             let hours_max = self.rng.below(2) as u32;
             if self.rng.one_in(2) {
                 return Kind::LendMachines(v1::LendMachines {
+                    to_all: false,
                     to: other,
                     weight,
                     cores_max,
@@ -450,6 +451,7 @@ impl SimulatedUsers {
         };
         let vault = self.vault();
         Kind::SubmitTraining(v1::SubmitTraining {
+            in_house: false,
             trust: None,
             name: "digits".into(),
             verifier_query: String::new(),

@@ -24,8 +24,10 @@ use claims::CachedLedgerTime;
 use matrixai_proto::{
     envelope::{self, Signer},
     forwarding,
+    membership::{MemberChannel, Membership},
     v1::{self, command::Kind},
 };
+use matrixai_protocol::access::TEAMS_RULES_VERSION;
 use matrixai_transport::Dialer;
 use order::CoordinatorOrder;
 use prost::Message as _;
@@ -75,6 +77,10 @@ pub struct Client {
     supports_private_jobs: bool,
     /// The key that signs read claims, which prove the right to read private data.
     reader: Option<Arc<Signer>>,
+    /// The source of the claims with which a closed network answers reads.
+    membership: Membership,
+    /// The project to which submitted work is attributed, unless it is empty.
+    project: String,
     time: CachedLedgerTime,
     ciphers: crate::encryption::KnownCiphers,
     /// The key with which uploads and downloads are named artifacts, unless it is empty.
@@ -113,6 +119,8 @@ impl Client {
             dialer,
             supports_private_jobs: false,
             reader: None,
+            membership: Membership::default(),
+            project: String::new(),
             time: CachedLedgerTime::default(),
             ciphers: Default::default(),
             names: Default::default(),
@@ -192,11 +200,52 @@ impl Client {
         Ok(self)
     }
 
-    /// Wraps a message in a read request that carries the consistency level.
+    /// Wraps a message in a read request that carries the consistency level, and the reader's claim to
+    /// belong to the network.
     pub fn read_request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(CONSISTENCY_KEY, self.consistency.clone());
+        self.membership.attach(request.metadata_mut());
         request
+    }
+
+    /// Returns a channel whose requests all carry the reader's claim to belong to the network.
+    pub fn member_channel(&self, channel: &Channel) -> MemberChannel {
+        self.membership.channel(channel.clone())
+    }
+
+    /// Attributes the work that this client submits to a project, by which usage reports can be grouped. The empty
+    /// name is no project.
+    ///
+    /// # Errors
+    /// Fails if the name is not a valid label.
+    pub fn with_project(mut self, project: &str) -> Result<Self> {
+        if !project.is_empty() {
+            crate::label::check_label("a project's name", project)?;
+        }
+        project.clone_into(&mut self.project);
+        Ok(self)
+    }
+
+    /// Checks that the cluster's rules have members and projects.
+    ///
+    /// # Errors
+    /// Returns an error named `cluster_too_old`.
+    pub async fn require_teams(&self) -> Result<()> {
+        match self.policy().await {
+            Ok(policy) if policy.rules_version < TEAMS_RULES_VERSION => Err(Error::refused(
+                "this cluster runs an earlier version without members, projects and usage reports: upgrade all its coordinators",
+            )
+            .named("cluster_too_old")),
+            // Only these rules can close a network.
+            Err(error) if error.name() != "network_closed" => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the name that [`Self::with_project`] has set.
+    pub fn project(&self) -> &str {
+        &self.project
     }
 
     /// Returns the observer that receives this client's notices and progress.
@@ -323,7 +372,10 @@ impl Client {
     ) -> Result<Vec<v1::Outcome>> {
         let submitting = SubmissionSpan::begin(&commands);
         let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
-        let payload = v1::Batch { commands, linked }.encode_to_vec();
+        if !self.project.is_empty() {
+            self.require_teams().await?;
+        }
+        let payload = v1::Batch { commands, linked, project: self.project.clone() }.encode_to_vec();
         // The limit counts from the first expiry, because the first attempt may wait for as long as
         // the coordinators replay their logs.
         let mut first_expiry = None;

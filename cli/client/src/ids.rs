@@ -129,16 +129,27 @@ impl Client {
     ) -> Result<Vec<u8>> {
         let (mut owner, mut is_incomplete) = (Vec::new(), false);
         if let Some(signer) = signer {
-            owner = self.own_account(signer).await?;
-            let search = JobSearch::named(&owner, text, NAMESAKES_FETCHED);
-            let mut newest = self.search_jobs(&search).await?;
-            if newest.next.is_some() {
-                newest.jobs = jobs::merge(newest.jobs, self.open_jobs(&search).await?);
+            let (account, member) = self.own_membership(signer).await;
+            owner = account;
+            // Colleagues give their jobs the same names, so the signer's own jobs take precedence.
+            let own = member.map(|member| member.name).unwrap_or_default();
+            for member in
+                Some(own.clone()).filter(|name| !name.is_empty()).into_iter().chain([String::new()])
+            {
+                let search =
+                    JobSearch { member, ..JobSearch::named(&owner, text, NAMESAKES_FETCHED) };
+                let mut newest = self.search_jobs(&search).await?;
+                if newest.next.is_some() {
+                    newest.jobs = jobs::merge(newest.jobs, self.open_jobs(&search).await?);
+                }
+                if newest.jobs.iter().any(|job| job.member == own) {
+                    newest.jobs.retain(|job| job.member == own);
+                }
+                if let Some(id) = select_by_name(kind, text, &newest.jobs)? {
+                    return Ok(id);
+                }
+                is_incomplete = newest.is_incomplete;
             }
-            if let Some(id) = select_by_name(kind, text, &newest.jobs)? {
-                return Ok(id);
-            }
-            is_incomplete = newest.is_incomplete;
         }
         let mut ids = Vec::new();
         if is_prefix(text) {

@@ -33,6 +33,10 @@ pub struct JobSearch {
     pub limit: Option<u32>,
     /// The position at which an earlier search with the same conditions has stopped.
     pub cursor: JobCursor,
+    /// The member that has submitted the jobs, unless it is empty.
+    pub member: String,
+    /// The project of the jobs, unless it is empty.
+    pub project: String,
 }
 
 /// The jobs that a search has found.
@@ -80,6 +84,8 @@ impl JobSearch {
             cursor: self.cursor.token.clone(),
             skip: self.cursor.skip,
             name: String::new(),
+            member: self.member.clone(),
+            project: self.project.clone(),
         }
     }
 }

@@ -32,6 +32,7 @@
 //!
 #![doc = concat!("```no_run\n", include_str!("../examples/run_array.rs"), "```")]
 
+pub mod access;
 pub mod array;
 pub mod buckets;
 mod cache;
@@ -49,6 +50,7 @@ pub mod ids;
 pub mod inference;
 pub mod jobs;
 pub mod keys;
+mod label;
 pub mod market;
 pub mod model;
 pub mod moment;
@@ -59,12 +61,14 @@ mod quantity;
 pub mod query;
 pub mod receipt;
 pub mod sizes;
+mod speeds;
 mod state;
 pub mod storage;
 pub mod text;
 pub mod training;
 pub mod transfer;
 pub mod urls;
+pub mod usage;
 pub mod volumes;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};

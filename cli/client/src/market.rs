@@ -7,13 +7,16 @@
 
 mod disputes;
 mod earlier;
+pub(crate) mod in_house;
 mod owners;
 mod shortage;
 mod verifiers;
 
+pub use crate::query::all_of;
 pub(crate) use disputes::is_affordable;
 pub use disputes::{OLDER_WORKER_VOTE, PLAYS_DISPUTES, plays_disputes, program_vote_text};
 pub use earlier::{EarlierRentals, rentals_by_job};
+pub use in_house::{InHouseMachines, RentalObstacle};
 pub use owners::{
     OWNERS_WANTED, Owned, count_owners, further_verifiers, owners_first, sole_verifying_owner,
 };
@@ -157,6 +160,9 @@ impl Client {
         for condition in search.conditions.iter().filter(|text| Query::parse(text).is_err()) {
             ask!(self, market_client::MarketClient.search_offers, request(condition, 1))?;
         }
+        // The ledger adds these conditions to a member's order, whose price must therefore suit those sellers.
+        let mut search = search.clone();
+        search.conditions.extend(self.seller_conditions().await?);
         let (query, mut offers, mut seen) = (search.query(), Offers::default(), BTreeSet::new());
         for page in 1..=PAGES_MAX {
             let reply =
@@ -174,15 +180,6 @@ impl Client {
             }
         }
         Ok(offers)
-    }
-}
-
-/// Joins queries into one that holds if all of them do. Empty queries are ignored.
-pub fn all_of(queries: &[impl AsRef<str>]) -> String {
-    let given = queries.iter().map(AsRef::as_ref).filter(|query| !query.trim().is_empty());
-    match &given.collect::<Vec<&str>>()[..] {
-        [only] => (*only).to_owned(),
-        all => all.iter().map(|query| format!("({query})")).collect::<Vec<_>>().join(" && "),
     }
 }
 

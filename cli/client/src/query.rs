@@ -53,6 +53,15 @@ fn unquoted_value(text: &str, column: usize) -> Option<&str> {
     (is_text && is_at_column && !value.is_empty() && !value.contains(['"', '\''])).then_some(value)
 }
 
+/// Joins queries into one that holds if all of them do. Empty queries are ignored.
+pub fn all_of(queries: &[impl AsRef<str>]) -> String {
+    let given = queries.iter().map(AsRef::as_ref).filter(|query| !query.trim().is_empty());
+    match &given.collect::<Vec<&str>>()[..] {
+        [only] => (*only).to_owned(),
+        all => all.iter().map(|query| format!("({query})")).collect::<Vec<_>>().join(" && "),
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

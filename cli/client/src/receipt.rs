@@ -26,7 +26,53 @@ pub fn to_json(job: &v1::Job) -> Value {
     value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
     let shares = value["shares"].as_array_mut().into_iter().flatten();
     shares.zip(&job.shares).for_each(|(value, share)| value["speed"] = split_speed(share).into());
+    // The receipts of earlier releases lack these fields, and must still match their proofs.
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|name, field| {
+            !["member", "project"].contains(&name.as_str()) || !(field.is_null() || *field == "")
+        });
+    }
+    if job.in_house {
+        value["in_house"] = true.into();
+        value["checked"] = InHouseChecks::of(job).as_str().into();
+    }
     value
+}
+
+/// The extent to which other machines of the same owner have checked an in-house training. They are not independent,
+/// so even complete checks do not verify it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InHouseChecks {
+    /// Another machine has confirmed every sample.
+    Complete,
+    /// Another machine has confirmed some of the samples.
+    Partial,
+    /// No other machine has confirmed any sample.
+    Absent,
+}
+
+impl InHouseChecks {
+    /// Classifies the checks of a job.
+    pub fn of(job: &v1::Job) -> Self {
+        let samples = || job.proof.iter().flat_map(|proof| &proof.replayed);
+        let is_confirmed = |check: &v1::Replay| {
+            ["equal", "unopened"].contains(&check.state.as_str()) && check.verifier != check.prover
+        };
+        match samples().any(is_confirmed) {
+            true if samples().all(is_confirmed) => Self::Complete,
+            true => Self::Partial,
+            false => Self::Absent,
+        }
+    }
+
+    /// Returns the value of `checked` in a receipt.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Complete => "in-house",
+            Self::Partial => "partly in-house",
+            Self::Absent => "no",
+        }
+    }
 }
 
 /// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.

@@ -13,7 +13,7 @@ use matrixai_proto::{
 pub fn refuse_deleted(job: &v1::Job) -> Result<()> {
     let deleted = || {
         Error::refused(format!(
-            "the data of job {} was deleted with `job delete`",
+            "the data of job {} was deleted with `job delete`, or by the network's administrators",
             format::short_id(&job.id)
         ))
         .named("job_deleted")

@@ -22,6 +22,7 @@ pub mod language;
 mod options;
 pub mod table;
 
+pub use crate::speeds::split_speed;
 pub use data_file::{DecodedFile, extension};
 pub use data_source::{is_hub_url, is_remote_url};
 pub use input::{AmbiguityResolver, InputReader, TableDecoder};
@@ -29,14 +30,11 @@ pub use matrixai_texts::report::InputSummary;
 pub use options::RentalOptions;
 
 use crate::{Error, Result, text};
-use matrixai_proto::v1;
 use std::path::Path;
 
 /// The maximum size of a job file.
 const JOB_FILE_BYTES_MAX: u64 = 16 << 20;
 const MILLIONTHS: f64 = 1_000_000.0;
-/// The kernel whose measured speed determines a machine's share of a training job.
-const SPLIT_KERNEL: &str = "fgemm";
 
 /// Reads the text of a job file.
 ///
@@ -44,11 +42,6 @@ const SPLIT_KERNEL: &str = "fgemm";
 /// Fails if the file cannot be read, is larger than 16 MiB or is not text.
 pub fn job_file_text(path: &Path) -> Result<String> {
     text::read(path, JOB_FILE_BYTES_MAX)
-}
-
-/// Returns the measured speed that determines a machine's share of a training job.
-pub fn split_speed(machine: &v1::Machine) -> Option<&v1::Speed> {
-    machine.speeds.iter().find(|speed| speed.kernel == SPLIT_KERNEL)
 }
 
 /// Converts a decimal fraction to whole millionths. More than six decimals are refused instead of

@@ -14,6 +14,7 @@ use crate::{Client, Error, Result, TransferDirection, format};
 use attempts::Attempts;
 use content::Content;
 use matrixai_encryption::{Cipher, DataRole};
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
     envelope::{self, Signer},
@@ -25,7 +26,7 @@ use matrixai_protocol::{
 use progress::Progress;
 use prost::Message as _;
 use std::{fs::File, path::Path, sync::Arc};
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
 pub(crate) const OR_PUBLIC: &str =
@@ -185,12 +186,12 @@ impl Uploader<'_> {
     /// cluster has the artifact and the signer may read it.
     async fn claim(&self, hash: Hash, size: u64) -> bool {
         let Some((_, channel)) = self.client.coordinators().next() else { return false };
-        self.put_once(channel.clone(), true, hash, size, None).await.is_ok()
+        self.put_once(self.client.member_channel(channel), true, hash, size, None).await.is_ok()
     }
 
     async fn put_once(
         &self,
-        channel: Channel,
+        channel: MemberChannel,
         is_first: bool,
         hash: Hash,
         size: u64,

@@ -205,7 +205,7 @@ impl ModelEntry {
             replicas_min: rental.replicas_min.into(),
             replicas_max: rental.replicas_max.into(),
             idle: Duration::from_secs(rental.idle_s),
-            share_e6: if rental.uses_own_machines { 0 } else { SHARE_E6 },
+            share_e6: SHARE_E6,
         };
         Some((rental.plan.budget, settings))
     }

@@ -66,8 +66,8 @@ pub(crate) async fn submit(
     job.memory_bytes = model.memory_bytes(&model.all_layers());
     let (machines, checks) = (&plan.placement.machines, job.verification.get_or_insert_default());
     checks.at_once = checks.at_once.min(job.tasks.div_ceil(machines.len() as u64) as u32);
+    checks.share_e6 = plan.share_e6();
     if !terms.uses_own_machines {
-        checks.share_e6 = plan.workload.share_e6();
         let expires_ms = buyer.client.ledger_ms().await? + ORDER_WAIT_S * 1_000;
         let rented = [machines.as_slice(), &plan.checking.verifiers].concat();
         let order = v1::PlaceOrder { expires_ms, ..order_for(&rented, budget, plan.fee_bp)? };
@@ -198,10 +198,11 @@ impl<'a> Collector<'a> {
                 self.collect(batch).await?;
             }
             progress(batch);
-            let is_rented = checks.terms.as_ref().is_some_and(|of| of.share_e6 > 0);
+            // Only a job that rents has a time limit. An in-house job waits for busy machines.
+            let is_rented = array.within_s > 0;
             if array.leased > 0 || array.done == array.tasks {
                 (active_at, is_explained) = (Instant::now(), false);
-            } else if is_rented && self.has_only_rejected_machines(&array, &checks).await? {
+            } else if self.has_only_rejected_machines(&array, &checks).await? {
                 self.stop("the answers of all its machines were rejected").await?;
             } else if is_rented && active_at.elapsed() > STALLED_AFTER {
                 self.stop("it has no machines left").await?;

@@ -27,6 +27,8 @@ pub(crate) struct Checking {
     is_single: bool,
     /// Whether a vote would decide about the results of one of the placement's machines.
     has_older_worker: bool,
+    /// Whether one of the placement's machines is unrented, and another machine of its owner could check it.
+    pub(crate) is_in_house: bool,
 }
 
 impl Checking {
@@ -46,7 +48,16 @@ impl Checking {
         is_array_job: bool,
     ) -> Result<Self> {
         if terms.uses_own_machines {
-            return Ok(Self::default());
+            let others = buyer.held_machines(&terms.among_hosts(terms.verifiers.text())).await?;
+            let may_check = |prover: &Candidate, other: &Candidate| {
+                other.owner == prover.owner
+                    && other.id != prover.id
+                    && other.ram_bytes >= ram_bytes
+                    && !(other.is_rented || prover.is_rented)
+            };
+            let has_sibling = |prover| others.iter().any(|other| may_check(prover, other));
+            let is_in_house = terms.listing.is_none() && provers.iter().any(has_sibling);
+            return Ok(Self { is_in_house, ..Self::default() });
         }
         let (query, is_listed) = (&terms.verifiers, terms.listing.is_some());
         let available = async |query: &str| -> Result<(Vec<Candidate>, Vec<Candidate>)> {
@@ -95,7 +106,15 @@ impl Checking {
         let independent_owners = provers.iter().map(others).min().unwrap_or(0);
         held.retain(|machine| machine.has_verifier_in(provers));
         let has_older_worker = provers.iter().any(|prover| !prover.plays_disputes);
-        Ok(Self { verifiers, on_demand, held, independent_owners, is_single, has_older_worker })
+        Ok(Self {
+            verifiers,
+            on_demand,
+            held,
+            independent_owners,
+            is_single,
+            has_older_worker,
+            is_in_house: false,
+        })
     }
 
     /// Returns the lines of a plan on the checks, as labels and texts. `share` says what is sampled.

@@ -29,6 +29,7 @@ mod encryption;
 mod fleet;
 mod fleet_plan;
 mod fleet_store;
+mod in_house;
 mod input;
 mod journal;
 mod link;

@@ -9,7 +9,10 @@ use matrixai_client::{
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
     jobs::{JobPage, JobSearch, merge},
-    market::{OfferSearch, OfferedMachine, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
+    market::{
+        OfferSearch, OfferedMachine, Owned, Ranking, RentalObstacle, VerifierQuery, all_of,
+        plays_disputes,
+    },
     money::units,
     training::{InputReader, language::Pretrained, split_speed},
     transfer::{self, Readers},
@@ -72,6 +75,8 @@ pub struct MarketTerms {
     pub stages: Option<u32>,
     /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
     pub uses_own_machines: bool,
+    /// The reason why the account's own machines are used although the user has not asked for them.
+    pub obstacle: Option<RentalObstacle>,
     /// The model's listing, if it is sold by use.
     pub listing: Option<CatalogListing>,
     /// A condition on the workers of all machines, including the verifiers, or an empty text.
@@ -217,7 +222,9 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
         verification: Some(v1::VerificationTerms {
             share_e6: 0,
             at_once,
+            // Without a wait, the ledger lets the unrented machines of one owner check each other.
             verifier_wait_s: match &terms.encryption {
+                _ if terms.uses_own_machines && terms.listing.is_none() => 0,
                 Some(encryption) if !encryption.allows_checks() => 0,
                 _ => VERIFIER_WAIT_S,
             },
@@ -336,8 +343,8 @@ impl Buyer {
         Ok(self.client.search_offers(&search).await?.machines)
     }
 
-    /// Returns the machines that the account owns, borrows or rents and that match a query, fastest
-    /// first.
+    /// Returns the machines that the account owns, borrows or rents and that match a query. Idle ones come
+    /// first, because a server would wait for a busy one, and then the fastest.
     pub(crate) async fn held_machines(&self, query: &str) -> Result<Vec<Candidate>> {
         let terms = MarketTerms { name: "plan".to_owned(), ..MarketTerms::default() };
         let job = job_of(&terms, [0; 16], [0; 32], 0);
@@ -354,7 +361,8 @@ impl Buyer {
         let usable = |machine: &v1::Machine| places.iter().any(|place| place.machine == machine.id);
         let machines = self.client.list_machines().await?.into_iter().filter(usable);
         let mut all: Vec<_> = machines.map(|machine| Candidate::of(machine, None)).collect();
-        all.sort_by_key(|candidate| std::cmp::Reverse(candidate.speed));
+        let is_idle = |id: &[u8]| places.iter().any(|place| place.idle && place.machine == id);
+        all.sort_by_cached_key(|of| std::cmp::Reverse((is_idle(&of.id), of.speed)));
         Ok(all)
     }
 

@@ -12,7 +12,10 @@ use matrixai_client::{
     catalog::{CatalogListing, royalty_limit},
     duration,
     format::{self, count, short_id},
-    market::{EarlierRentals, OWNERS_WANTED, count_owners, owners_first, sole_verifying_owner},
+    market::{
+        EarlierRentals, OWNERS_WANTED, RentalObstacle, count_owners, owners_first,
+        sole_verifying_owner,
+    },
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -112,6 +115,8 @@ pub struct Plan {
     earlier: EarlierRentals,
     /// The description of the readers, if the jobs are encrypted.
     readers: Option<String>,
+    uses_own_machines: bool,
+    obstacle: Option<RentalObstacle>,
 }
 
 impl Placement {
@@ -367,10 +372,12 @@ impl Plan {
             fee_bp,
             listed_price: terms.listing.as_ref().map(CatalogListing::price_text),
             checking,
-            readers: terms
-                .encryption
-                .as_ref()
-                .map(matrixai_client::encryption::ModelEncryption::readers_text),
+            readers: terms.encryption.as_ref().map(|of| match terms.uses_own_machines {
+                true => of.in_house_readers_text(),
+                false => of.readers_text(),
+            }),
+            uses_own_machines: terms.uses_own_machines,
+            obstacle: terms.obstacle,
             verifying_owner,
             helpers,
             earlier,
@@ -383,6 +390,22 @@ impl Plan {
     pub fn rentals(&self) -> Vec<(&[u8], u128)> {
         let all = self.placement.machines.iter().chain(&self.checking.verifiers);
         all.filter(|of| of.offer.is_some()).map(|of| (of.id.as_slice(), of.price())).collect()
+    }
+
+    /// Returns whether the plan uses only machines that the account has already.
+    #[must_use]
+    pub const fn is_in_house(&self) -> bool {
+        self.uses_own_machines
+    }
+
+    /// Returns the probability with which each answer is checked, in millionths.
+    #[must_use]
+    pub fn share_e6(&self) -> u32 {
+        match self.workload.sequences {
+            _ if self.uses_own_machines && !self.checking.is_in_house => 0,
+            0 => SHARE_E6,
+            _ => self.workload.share_e6(),
+        }
     }
 
     /// Returns whether the model is sold by use.
@@ -437,11 +460,20 @@ impl Plan {
         if !is_rented {
             let cost = if self.listed_price.is_some() { "only the royalty" } else { "nothing" };
             let results = if answers { "answers" } else { "steps" };
-            lines.push((
-                "Cost",
-                format!("{cost}, and {results} are not checked, since no machine is rented"),
-            ));
+            lines.push(("Cost", cost.to_owned()));
+            let checks = match self.share_e6() {
+                0 if self.listed_price.is_some() => "none, because no machine is rented".to_owned(),
+                0 => {
+                    "none, because no second machine of the same owner can run the model".to_owned()
+                }
+                share_e6 => format!(
+                    "{:.0} % of the {results}, in-house, by other machines of the same owner, which are not independent",
+                    f64::from(share_e6) / 1e4
+                ),
+            };
+            lines.push(("Checks", checks));
             lines.extend(self.readers.clone().map(|readers| ("Readers", readers)));
+            lines.extend(self.obstacle.map(|obstacle| ("Note", obstacle.explanation())));
             return lines;
         }
         let price_per_hour = self.rentals().iter().map(|(_, price)| price).sum();
@@ -456,8 +488,7 @@ impl Plan {
             "Limit",
             format!("at most {} MAI; the unused part is refunded", at_most(self.budget)),
         ));
-        let share_e6 =
-            if self.workload.sequences > 0 { self.workload.share_e6() } else { SHARE_E6 };
+        let share_e6 = self.share_e6();
         let sampled = match answers {
             true if self.helpers.iter().any(|of| !of.is_rented) => {
                 "answers, except those of machines that you own"
@@ -541,54 +572,4 @@ impl StageCosts {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn machine(owner: u8, ram_bytes: u64, speed: u64) -> Candidate {
-        Candidate { owner: vec![owner], ram_bytes, speed, ..Candidate::default() }
-    }
-
-    /// Returns the costs of twelve layers, each of which takes one byte and one operation.
-    fn twelve_layers() -> StageCosts {
-        StageCosts(
-            (0..=12)
-                .map(|end| (0..end).map(|start| (end - start, (end - start) as f64)).collect())
-                .collect(),
-        )
-    }
-
-    #[test]
-    fn layers_are_split_by_speed_as_far_as_memory_allows() {
-        let split =
-            |machines: &[Candidate]| twelve_layers().split(machines).map(|(_, stages)| stages);
-        let (slow, fast) = (machine(0, 12, 1), machine(0, 12, 2));
-        assert_eq!(split(&[slow.clone(), fast, slow.clone()]), Some(vec![0..3, 3..9, 9..12]));
-        assert_eq!(split(&[slow.clone(), machine(0, 2, 9), slow]), Some(vec![0..5, 5..7, 7..12]));
-        assert_eq!(split(&[machine(0, 6, 1), machine(0, 5, 1)]), None);
-        assert_eq!(split(&vec![machine(0, 12, 1); 13]), None);
-    }
-
-    #[test]
-    fn a_model_is_not_split_because_all_machines_are_busy() {
-        let all = [1, 2].map(|ram_bytes| Candidate { ram_bytes, ..Candidate::default() });
-        assert!(are_too_small(&all, 3) && !are_too_small(&all, 2) && !are_too_small(&[], 3));
-    }
-
-    #[test]
-    fn slow_verifiers_limit_a_fast_machine() {
-        let time = |speeds: [(u8, u64); 3]| {
-            let machines = speeds.map(|(owner, speed)| machine(owner, 0, speed)).into();
-            Placement { machines, stages: Vec::new() }.checking_time(0.25)
-        };
-        assert_eq!(time([(1, 1), (2, 1), (3, 1)]), 0.125);
-        assert_eq!(time([(1, 200), (2, 1), (3, 1)]), 25.0);
-        assert_eq!(time([(1, 200), (1, 1), (1, 1)]), 0.0);
-    }
-
-    #[test]
-    fn a_small_batch_has_a_larger_share_checked() {
-        let shares = [1, 16, 160, 10_000]
-            .map(|sequences| Workload { sequences, ..Workload::default() }.share_e6());
-        assert_eq!(shares, [E6, 500_000, 50_000, 50_000]);
-    }
-}
+mod tests;

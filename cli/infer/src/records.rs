@@ -89,7 +89,7 @@ pub(crate) fn check_commitments(
     noun: &str,
     found: &mut Verification,
 ) -> Result<()> {
-    let mut reported = BTreeMap::new();
+    let (mut reported, mut in_house) = (BTreeMap::new(), 0);
     let summaries = || records.values().flat_map(|(record, ..)| &record.summary);
     for stage in receipts.iter().copied() {
         let Some((record, cluster, _)) = records.get(&stage.job) else { continue };
@@ -123,12 +123,14 @@ pub(crate) fn check_commitments(
             record.machines.iter().find(|machine| machine.id == id).map(|machine| &machine.owner)
         };
         for check in record.checks.iter().filter(|check| check.verdict == "equal") {
-            let prover = check.commitment.as_ref().and_then(|commitment| owner(&commitment.prover));
-            if prover
-                .zip(owner(&check.verifier))
-                .is_none_or(|(prover, verifier)| prover == verifier)
-            {
-                return Err(unproven("a check was not made by a machine of another owner"));
+            let prover = check.commitment.as_ref().map_or(&[][..], |of| &of.prover);
+            let terms = record.summary.as_ref().and_then(|summary| summary.terms);
+            let may_be_in_house =
+                terms.is_some_and(|of| of.verifier_wait_s == 0) && prover != check.verifier;
+            match owner(prover).zip(owner(&check.verifier)) {
+                Some((prover, verifier)) if prover != verifier => {}
+                Some(_) if may_be_in_house => in_house += 1,
+                _ => return Err(unproven("a check was not made by a machine of another owner")),
             }
         }
     }
@@ -144,6 +146,12 @@ pub(crate) fn check_commitments(
         let (equal, unchecked) = summaries().fold((0, 0), |(equal, unchecked), of| {
             (equal + u64::from(of.equal), unchecked + u64::from(of.unchecked))
         });
+        let equal = equal.saturating_sub(in_house);
+        let text = format!(
+            "machines of the same owner, which are not independent, checked {}",
+            count(in_house, &sampled)
+        );
+        found.unchecked.extend((in_house > 0).then(|| finding("in-house", text)));
         let text = format!("machines of other owners confirmed {}", count(equal, &sampled));
         if equal > 0 { &mut found.confirmed } else { &mut found.unchecked }
             .push(finding("checks", text));

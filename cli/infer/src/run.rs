@@ -49,6 +49,8 @@ pub struct MarketTotals {
     pub checks: u32,
     pub equal: u32,
     pub unchecked: u32,
+    /// Whether a job has rented nothing, so that only machines of the same owner could check its answers.
+    pub in_house: bool,
     /// The machines whose answers were discarded, in hex.
     pub rejected: BTreeSet<String>,
     /// The CPU time that the provers of array jobs and the verifiers claim, in microseconds.
@@ -308,7 +310,7 @@ impl<'a> BatchRun<'a> {
             replicas_max: (self.terms.machines.unwrap_or(0) as usize / plan.placement.stages.len())
                 .max(1),
             idle: Duration::MAX,
-            share_e6: if self.terms.uses_own_machines { 0 } else { plan.workload.share_e6() },
+            share_e6: plan.share_e6(),
         };
         let router =
             Router::start((self.buyer, self.terms, &plan.into()), &batch.pinned, settings, None)
@@ -335,6 +337,7 @@ impl<'a> BatchRun<'a> {
         let ids: Vec<Vec<u8>> = jobs.iter().map(|job| job.id.clone()).collect();
         let mut totals =
             MarketTotals { cost: self.buyer.committed(&ids).await?, ..MarketTotals::default() };
+        let rented = self.buyer.rentals(&ids).await?;
         totals.challenge_s = self.buyer.challenge_s(&ids).await?;
         // An order that still waits for machines has reserved money too.
         let orders = self.buyer.client.list_orders(self.buyer.account.clone(), false).await?.orders;
@@ -342,6 +345,9 @@ impl<'a> BatchRun<'a> {
         totals.cost += waiting.map(|order| units(&order.total_limit)).sum::<u128>();
         for job in jobs {
             let checks = checks_of(&job);
+            let has_order = rented.contains_key(&job.id)
+                || job.array.as_ref().is_some_and(|of| of.within_s > 0);
+            totals.in_house |= !has_order && checks.terms.is_some_and(|of| of.verifier_wait_s == 0);
             totals.jobs.push(hex::encode(&job.id));
             totals.open_jobs.extend(JobState::of(&job).is_open().then(|| hex::encode(&job.id)));
             totals.cost += royalty_cost(&job);

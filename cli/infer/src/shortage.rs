@@ -25,7 +25,18 @@ pub(crate) async fn shortage(
     }
     let (mut rented, mut earlier) = (Vec::new(), EarlierRentals::default());
     let mut unmeasured = 0;
-    if !terms.uses_own_machines {
+    let mut in_house = String::new();
+    if terms.uses_own_machines {
+        if let Ok(own) = buyer.client.in_house_machines(&buyer.signer).await {
+            if free.is_empty() && terms.listing.is_none() {
+                own.require_any()?;
+            }
+            if let training @ 1.. = own.training() {
+                let machines = count(training as u64, "machine");
+                in_house = format!("; {machines} {} busy with a training", is_or_are(training));
+            }
+        }
+    } else {
         unmeasured = buyer.count_unmeasured(terms.query.as_deref().unwrap_or_default()).await?;
         rented = buyer.client.list_machines().await?;
         rented.retain(|machine| !machine.agreement.is_empty());
@@ -51,7 +62,14 @@ pub(crate) async fn shortage(
             is_or_are(number)
         ),
     };
-    Ok(Error::refused(text + &unmeasured + &earlier).named("no_machines").with_hint(advice))
+    let mut refusal = Error::refused(text + &unmeasured + &earlier + &in_house)
+        .named("no_machines")
+        .with_hint(advice);
+    if !terms.uses_own_machines && terms.listing.is_none() {
+        // A command that could have fallen back has done so already, so this only adds a hint.
+        buyer.client.hint_at_in_house(&buyer.signer, &mut refusal).await;
+    }
+    Ok(refusal)
 }
 
 /// Describes the lack of a listing's hosts, of which `free` are too small and `rented` are busy.

@@ -128,6 +128,82 @@ pub(crate) enum AdminCommand {
         #[command(flatten)]
         deed: MoneyActionArgs,
     },
+    #[command(flatten)]
+    Oversight(OversightCommand),
+}
+
+// None of these subcommands can move an account's money.
+#[derive(Debug, Subcommand)]
+pub(crate) enum OversightCommand {
+    /// Close the network to outsiders, or open it again.
+    ///
+    /// In a closed network, only admitted accounts can be opened, and every read needs the key of an account, a
+    /// member or a machine.
+    Membership {
+        /// "required" closes the network, and "open" opens it.
+        #[arg(value_parser = ["required", "open"])]
+        mode: String,
+    },
+    /// Let people open accounts in a closed network.
+    Admit {
+        /// Public keys, as `account key` prints them, or full account ids.
+        #[arg(required = true, value_name = "KEY")]
+        accounts: Vec<String>,
+    },
+    /// Stop an account and its members from starting work, spending money and reading private data.
+    ///
+    /// Its running jobs go on until you cancel them. It can still end its own work and take part in disputes.
+    Suspend {
+        /// Account id, or a unique prefix of it.
+        account: String,
+    },
+    /// End the suspension of an account.
+    Resume {
+        /// Account id, or a unique prefix of it.
+        account: String,
+    },
+    /// Cancel jobs of any owner. They are billed as if the owner had cancelled them.
+    Cancel {
+        /// Job ids, or unique prefixes of them.
+        #[arg(required_unless_present = "account", value_name = "JOB")]
+        jobs: Vec<String>,
+        /// Cancel all open jobs of this account.
+        #[arg(long, conflicts_with = "jobs")]
+        account: Option<String>,
+    },
+    /// Keep new work from a machine of any owner. Its owner cannot undo this.
+    Drain {
+        /// Machine id, or a unique prefix of it.
+        machine: String,
+        /// Let the machine get work again.
+        #[arg(long)]
+        resume: bool,
+    },
+    /// Delete the stored inputs and outputs of an account's closed jobs, and its volumes.
+    ///
+    /// The log keeps names, hashes and payments. Data that a dispute could need is deleted once it no longer can.
+    Erase {
+        /// Account id, or a unique prefix of it.
+        account: String,
+        /// Delete only the data of this member's jobs, and the volumes named with --volume.
+        #[arg(long, value_name = "NAME")]
+        member: Option<String>,
+        /// Delete only this volume, and the jobs of --member. The option can be repeated.
+        #[arg(long = "volume", value_name = "NAME")]
+        volumes: Vec<String>,
+        /// Skip the confirmation prompt.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Name the portal, which provides single sign-on and notifications.
+    Portal {
+        /// Origin of the portal, such as https://portal.example.org.
+        #[arg(required_unless_present = "remove")]
+        url: Option<String>,
+        /// Remove the portal.
+        #[arg(long, conflicts_with = "url")]
+        remove: bool,
+    },
 }
 
 #[derive(Debug, Args)]

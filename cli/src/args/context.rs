@@ -8,11 +8,21 @@ pub(crate) struct LoginArgs {
     /// A coordinator's HOST[:PORT], or several separated by commas, followed by # and the SHA-256
     /// fingerprint of the cluster's CA certificate. The fingerprint may be omitted with --tls-ca,
     /// or for a cluster without TLS on this machine.
-    #[arg(value_name = "ADDRESS#FINGERPRINT")]
-    pub(crate) address: String,
+    /// With --sso, the whole argument may be omitted to sign on to a stored context again.
+    #[arg(value_name = "ADDRESS#FINGERPRINT", required_unless_present = "sso")]
+    pub(crate) address: Option<String>,
     /// Name of the context; by default the host of the first address.
     #[arg(long)]
     pub(crate) name: Option<String>,
+    /// Sign on at your organisation's identity provider, and get a short-lived key of your team.
+    #[arg(long)]
+    pub(crate) sso: bool,
+    /// The team to act for, if you are in several; by default the one that you chose last.
+    #[arg(long, value_name = "NAME", requires = "sso")]
+    pub(crate) team: Option<String>,
+    /// Print a link for a browser on any device, and ask for the code that it then shows.
+    #[arg(long, requires = "sso")]
+    pub(crate) no_browser: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -2,13 +2,14 @@
 //! it can spend money. A subcommand that is missing here does not compile.
 
 use super::{
-    AccountCommand as Account, AdminCommand as Admin, ArtifactCommand as Artifact,
-    BlockCommand as Block, CatalogSubcommand as Catalog, ClusterCommand as Cluster,
-    CoordinatorArgs, CoordinatorCommand as Coordinator, DisputeCommand as Dispute,
-    DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job, MachineCommand as Machine,
-    MarketCommand as Market, OfferCommand as Offer, OrderCommand as Order, PoolCommand as Pool,
-    PowerCommand as Power, ProofCommand as Proof, SnapshotCommand as Snapshot,
-    StorageCommand as Storage, Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
+    AccessCommand as Access, AccountCommand as Account, AdminCommand as Admin,
+    ArtifactCommand as Artifact, BlockCommand as Block, CatalogSubcommand as Catalog,
+    ClusterCommand as Cluster, CoordinatorArgs, CoordinatorCommand as Coordinator,
+    DisputeCommand as Dispute, DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job,
+    MachineCommand as Machine, MarketCommand as Market, OfferCommand as Offer,
+    OrderCommand as Order, PoolCommand as Pool, PortalCommand as Portal, PowerCommand as Power,
+    ProofCommand as Proof, SnapshotCommand as Snapshot, StorageCommand as Storage,
+    Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
 };
 
 /// The requirements of a subcommand.
@@ -122,6 +123,7 @@ describe! {
             | Job::Events { .. } | Job::Logs(_) | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
             | Job::Verify { .. } | Job::List(_) | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
         ) => CONNECTS,
+        "notify": S::Notify(_) => CONNECTS,
         "volume": S::Volume(
             Volume::Create { .. } | Volume::List { .. } | Volume::Put { .. } | Volume::Get { .. }
             | Volume::Delete { .. }
@@ -249,8 +251,15 @@ describe! {
             | Admin::Stake { .. } | Admin::StoragePrice { .. } | Admin::Tolerate { .. }
             | Admin::Outage { .. } | Admin::Pardon { .. } | Admin::Retirement(_) | Admin::Budgets(_)
             | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
-            | Admin::Redeem(_) | Admin::Grant { .. }
+            | Admin::Redeem(_) | Admin::Grant { .. } | Admin::Oversight(_)
         ) => CONNECTS,
+        "access": S::Access(
+            Access::Add { .. } | Access::Request { .. } | Access::Update { .. } | Access::List { .. }
+            | Access::Revoke { .. } | Access::Token
+        ) => CONNECTS,
+        "usage": S::Usage(_) => CONNECTS,
+        "portal people": S::Portal(Portal::People { .. }) => OFFLINE,
+        "portal": S::Portal(Portal::Serve { .. } | Portal::Erase { .. } | Portal::Readmit { .. }) => CONNECTS,
         "certs": S::Certs(_) => OFFLINE,
         "relay": S::Relay(_) => CONNECTS,
         "drill publish": S::Drill(Drill::Publish { .. }) => SPENDS,

@@ -111,9 +111,9 @@ pub(crate) struct GatewayMarketArgs {
     /// Maximum cost of the model's machines in a day (UTC), in MAI, including fees and checks.
     #[arg(long, value_name = "MAI", value_parser = amount)]
     pub(crate) daily_budget: Option<u128>,
-    /// Use the machines that you own, borrow or rent already, and rent none. Their answers are not
-    /// checked.
-    #[arg(long, conflicts_with = "daily_budget")]
+    /// Use the machines that you own, borrow or rent already, and rent none. Only machines of the same owner check
+    /// their answers.
+    #[arg(long, visible_alias = "in-house", conflicts_with = "daily_budget")]
     pub(crate) own_machines: bool,
     /// Number of copies of the model that are kept even without requests.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u16).range(0..=64))]

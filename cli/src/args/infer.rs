@@ -91,9 +91,9 @@ pub(crate) struct ModelMarketArgs {
     pub(crate) verifiers: Option<String>,
     #[command(flatten)]
     pub(crate) encryption: super::trust::TrustArgs,
-    /// Use the machines that you own, borrow or rent already, and rent none. Their answers are not
-    /// checked.
-    #[arg(long, conflicts_with = "budget")]
+    /// Use the machines that you own, borrow or rent already, and rent none. Only machines of the same owner check
+    /// their answers. This is the default without --budget if no machine can be rented.
+    #[arg(long, visible_alias = "in-house", conflicts_with = "budget")]
     pub(crate) own_machines: bool,
     /// Dry run: show the plan and its cost without renting anything.
     #[arg(long)]

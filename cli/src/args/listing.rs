@@ -52,6 +52,9 @@ pub(crate) struct JobFilterArgs {
     /// List only jobs with exactly this name.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) name: Option<String>,
+    /// List only the jobs of this member. The option --project selects a project's jobs.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) member: Option<String>,
     /// List only jobs in this state.
     #[arg(long, value_parser = STATES)]
     pub(crate) state: Option<String>,

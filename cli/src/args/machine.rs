@@ -37,7 +37,12 @@ pub(crate) enum MachineCommand {
     /// The workers must allow other accounts' programs (`worker --programs renters`).
     Lend {
         /// Id of the borrowing account, or your own id to set your own share.
-        account: String,
+        #[arg(required_unless_present = "all")]
+        account: Option<String>,
+        /// Lend to every account of a closed network. Each still has to accept the loan, and a loan to one
+        /// account overrides these terms.
+        #[arg(long, conflicts_with = "account")]
+        all: bool,
         /// Fair-share weight of the account, from 1 to 1000. The account with the lowest usage
         /// relative to its weight is scheduled first.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]

@@ -8,7 +8,7 @@ use matrixai_client::{duration, training::RentalOptions};
 // clap does not derive the members of a group that flattens another one.
 #[group(id = "market", multiple = true, conflicts_with = "here", args = [
     "machines", "stages", "total_limit", "price_limit", "duration_s", "query", "verifiers", "trust", "disclose",
-    "rounds", "link", "outer_rate", "outer_momentum", "name", "public", "plan", "detach", "yes",
+    "own_machines", "rounds", "link", "outer_rate", "outer_momentum", "name", "public", "plan", "detach", "yes",
 ])]
 pub(crate) struct MarketOptions {
     /// Number of machines that train together, at most 32 with --sync step. By default, as many as
@@ -29,6 +29,10 @@ pub(crate) struct MarketOptions {
     /// Maximum price per machine, in MAI per hour.
     #[arg(long = "price", value_name = "MAI")]
     pub(crate) price_limit: Option<String>,
+    /// Train free of charge on the machines that you own or borrow. Only machines of the same owner check the work.
+    /// This is the default without --total, --price and --verifiers if no machines can be rented.
+    #[arg(long, visible_alias = "in-house", conflicts_with_all = ["total_limit", "price_limit", "verifiers"])]
+    pub(crate) own_machines: bool,
     /// Maximum rental time, e.g. 2h. When it runs out, the job ends with the rounds completed so
     /// far.
     #[arg(long = "for", value_name = "TIME", value_parser = duration::some_seconds)]
@@ -93,6 +97,7 @@ impl MarketOptions {
             outer_momentum: self.outer_momentum,
             trust: self.encryption.trust.clone(),
             disclose: self.encryption.disclose,
+            own_machines: self.own_machines,
         }
     }
 }

@@ -4,7 +4,7 @@ mod faucet;
 mod holds;
 mod keys;
 mod pay;
-mod selection;
+pub(crate) mod selection;
 pub(crate) mod statement;
 
 pub(crate) use faucet::faucet;
@@ -97,8 +97,15 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
 }
 
 async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
-    let (client, account) = selection::select_account(context, account).await?;
-    let account = client.account(&account).await?;
+    let is_own = account.is_none();
+    let (client, id) = selection::select_account(context, account).await?;
+    // A delegated key as the account's name also returns the key's member.
+    let by_key =
+        if is_own { client.account(&context.signer()?.public_key()).await.ok() } else { None };
+    let account = match by_key {
+        Some(account) => account,
+        None => client.account(&id).await?,
+    };
     output::show(context.format, &views::account(&account), || {
         let or = |bytes: &[u8], none: &str| {
             if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) }
@@ -115,7 +122,7 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
             or(&account.key, "none"),
             or(&account.recovery_key, "no recovery key is set"),
             or(&account.payout, "are paid to this account")
-        )
+        ) + &super::access::standing_lines(&account)
     });
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! administrators have approved it. If the threshold is one, the proposal is executed immediately.
 
 mod history;
+mod oversight;
 
 use super::{CliContext, drill, power};
 use crate::{
@@ -24,6 +25,7 @@ const PROPOSAL_TTL_MS: u64 = 604_800_000;
 pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Result<()> {
     match subcommand {
         AdminCommand::List => list(context).await,
+        AdminCommand::Oversight(subcommand) => oversight::run(context, subcommand).await,
         AdminCommand::Approve { proposal, yes } => {
             let (client, signer, proposal) = (
                 context.client().await?,
@@ -273,6 +275,7 @@ async fn list(context: &CliContext) -> Result<()> {
         "proposals": policy.proposals.iter().map(proposal_value).collect::<Vec<_>>(),
     });
     history::add_fields(&mut value, &policy);
+    oversight::add_fields(&mut value, &policy);
     output::show(context.format, &value, || {
         let limits = policy.limits.unwrap_or_default();
         let mut text = format!(
@@ -291,7 +294,7 @@ async fn list(context: &CliContext) -> Result<()> {
             power::describe(policy.power.as_ref()),
             format_exact(policy.dispute_outage_s.into()),
             wire_mai(if policy.storage_price.is_empty() { "0" } else { &policy.storage_price }),
-            history::lines(&policy),
+            history::lines(&policy) + &oversight::lines(&policy),
         );
         let nodes: Vec<Vec<String>> = policy
             .nodes
@@ -434,6 +437,37 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::SetStoragePrice(c)) => {
             format!("storage at {} MAI per GiB and day", wire_mai(&c.amount))
         }
+        Some(Action::SetMembership(c)) => if c.is_required {
+            "close the network to outsiders"
+        } else {
+            "open the network to everybody"
+        }
+        .to_owned(),
+        Some(Action::AdmitAccounts(c)) => {
+            format!("admit {}", oversight::name_all(&c.accounts, "account"))
+        }
+        Some(Action::SuspendAccount(c)) => {
+            format!(
+                "{} account {}",
+                if c.resumes { "resume" } else { "suspend" },
+                hex::encode(&c.account)
+            )
+        }
+        Some(Action::CancelJobs(c)) => format!("cancel {}", oversight::name_all(&c.jobs, "job")),
+        Some(Action::DrainMachine(c)) => {
+            format!(
+                "{} machine {}",
+                if c.resumes { "resume" } else { "drain" },
+                hex::encode(&c.machine)
+            )
+        }
+        Some(Action::DeleteData(c)) => format!(
+            "delete the data of {} and {}",
+            oversight::name_all(&c.jobs, "job"),
+            oversight::name_all(&c.volumes, "volume")
+        ),
+        Some(Action::SetPortal(c)) if c.url.is_empty() => "remove the portal".to_owned(),
+        Some(Action::SetPortal(c)) => format!("the portal is at {}", c.url),
         Some(Action::SetRetirement(c)) => history::describe_retirement(c),
         Some(Action::SetBudgets(c)) => history::describe_budgets(c),
         Some(Action::SetStake(c)) => {

@@ -412,6 +412,11 @@ pub(crate) async fn tasks(
                     format!("{} {}", task.end, task.code),
                     task.attempt.to_string(),
                     format!("{:.3} s", task.ran_us as f64 / 1e6),
+                    if task.cpu_us == 0 {
+                        "–".to_owned()
+                    } else {
+                        format!("{:.3} s", task.cpu_us as f64 / 1e6)
+                    },
                     format!("{} MiB", task.peak_kib.div_ceil(1 << 10)),
                     task.stdout_bytes.to_string(),
                     task.stderr_bytes.to_string(),
@@ -423,7 +428,7 @@ pub(crate) async fn tasks(
             })
             .collect();
         output::table(
-            &["task", "end", "attempt", "ran", "memory", "stdout", "stderr", "machine", ""],
+            &["task", "end", "attempt", "ran", "CPU", "memory", "stdout", "stderr", "machine", ""],
             &rows,
         )
     });

@@ -75,6 +75,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         if !only_collects(args) && !batch.missing().is_empty() {
             batch.admit_trust(&buyer, &mut terms).await?;
         }
+        if !is_batch_directory(&args.out) && !batch.missing().is_empty() {
+            let workload = Workload::of(&batch.missing());
+            terms.fall_back_if_needed(&buyer, &batch.pinned().model, workload).await?;
+        }
         let mut run = BatchRun::new(&buyer, &terms);
         let work = async {
             let mut may_order = true;

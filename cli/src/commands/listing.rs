@@ -7,7 +7,8 @@ use crate::{
 };
 use futures::{StreamExt as _, stream};
 use matrixai_client::{
-    Client, Error, Result,
+    Client, Error, Result, Signer,
+    access::is_submitter,
     format::{bytes, short_id},
     ids::IdKind,
     jobs::{JobPage, JobSearch},
@@ -23,9 +24,9 @@ const BUNDLE_CONCURRENCY: usize = 8;
 
 /// Implements `ps`: lists all unfinished jobs of the signing account, or a page of all its jobs.
 pub(crate) async fn ps(context: &CliContext, args: PsArgs) -> Result<()> {
-    let PsArgs { all, filter, limit } = args;
+    let PsArgs { all, mut filter, limit } = args;
     let client = context.client().await?;
-    let owner = client.own_account(&context.signer()?).await?;
+    let owner = select_own(&client, &context.signer()?, &mut filter).await;
     if all || limit.is_some() || filter.state.is_some() || filter.cursor.is_some() {
         let page = find(&client, &owner, &filter, limit.unwrap_or(PS_LIMIT)).await?;
         let next = show_page(context, &client, page, &owner, false).await?;
@@ -34,7 +35,10 @@ pub(crate) async fn ps(context: &CliContext, args: PsArgs) -> Result<()> {
     }
     let jobs = client.open_jobs(&search_of(&client, &owner, &filter).await?).await?;
     if jobs.is_empty() {
-        let is_filtered = filter.name.is_some() || filter.since.or(filter.until).is_some();
+        let is_filtered = filter.name.is_some()
+            || filter.member.is_some()
+            || !client.project().is_empty()
+            || filter.since.or(filter.until).is_some();
         output::hint(match is_filtered {
             true => "none of your running or waiting jobs matches: -a also searches finished ones",
             false => {
@@ -48,17 +52,19 @@ pub(crate) async fn ps(context: &CliContext, args: PsArgs) -> Result<()> {
 /// Implements `show` without a job, which lists the first page of `ps --all`.
 pub(crate) async fn overview(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let owner = client.own_account(&context.signer()?).await?;
-    let page = find(&client, &owner, &JobFilterArgs::default(), PS_LIMIT).await?;
+    let mut filter = JobFilterArgs::default();
+    let owner = select_own(&client, &context.signer()?, &mut filter).await;
+    let page = find(&client, &owner, &filter, PS_LIMIT).await?;
     let next = show_page(context, &client, page, &owner, false).await?;
     paging::print_next_of(["ps", "-a"].map(str::to_owned), "jobs", &next);
     Ok(())
 }
 
 /// Implements `job list`.
-pub(crate) async fn list(context: &CliContext, args: JobListArgs) -> Result<()> {
+pub(crate) async fn list(context: &CliContext, mut args: JobListArgs) -> Result<()> {
     let client = context.client().await?;
     let me = match context.signer() {
+        Ok(signer) if args.mine => select_own(&client, &signer, &mut args.filter).await,
         Ok(signer) => client.own_account(&signer).await?,
         Err(error) if args.mine => return Err(error),
         Err(_) => Vec::new(),
@@ -73,10 +79,19 @@ pub(crate) async fn list(context: &CliContext, args: JobListArgs) -> Result<()> 
     Ok(())
 }
 
+/// Returns the signer's account. A member that manages only its own jobs sees only those, unless it names another member.
+async fn select_own(client: &Client, signer: &Signer, filter: &mut JobFilterArgs) -> Vec<u8> {
+    let (account, member) = client.own_membership(signer).await;
+    filter.member = filter.member.take().or(member.filter(is_submitter).map(|member| member.name));
+    account
+}
+
 /// Converts the options for the name, the times and the cursor to a search.
 async fn search_of(client: &Client, owner: &[u8], filter: &JobFilterArgs) -> Result<JobSearch> {
     let mut search = JobSearch {
         name: filter.name.clone().unwrap_or_default(),
+        member: filter.member.clone().unwrap_or_default(),
+        project: client.project().to_owned(),
         cursor: filter.cursor.clone().unwrap_or_default(),
         ..JobSearch::owned_by(owner)
     };
@@ -153,6 +168,8 @@ async fn show(
     output::show(context.format, &jobs.iter().map(value).collect::<Value>(), || {
         let checks = |job: &v1::Job| Some(ModelJob::of(job.array.as_ref()?)?.checks_text());
         let has_checks = jobs.iter().any(|job| checks(job).is_some());
+        let has_members = jobs.iter().any(|job| !job.member.is_empty());
+        let has_projects = jobs.iter().any(|job| !job.project.is_empty());
         let row = |job: &v1::Job| {
             let took = job
                 .closed_ms
@@ -169,11 +186,15 @@ async fn show(
             row.extend(
                 me.map(|me| if job.owner == me { "mine".to_owned() } else { short_id(&job.owner) }),
             );
+            row.extend(has_members.then(|| job.member.clone()));
+            row.extend(has_projects.then(|| job.project.clone()));
             row.extend(has_checks.then(|| checks(job).unwrap_or_default()));
             row
         };
         let mut head = vec!["job", "name", "state", "done", "submitted", "took"];
         head.extend(me.map(|_| "owner"));
+        head.extend(has_members.then_some("member"));
+        head.extend(has_projects.then_some("project"));
         head.extend(has_checks.then_some("checks"));
         output::table(&head, &jobs.iter().map(row).collect::<Vec<_>>())
     });

@@ -1,7 +1,8 @@
 //! `login`, which stores a cluster, its CA certificate and the user's key as the current context,
-//! and opens an account for a new key.
+//! and opens an account for a new key or signs on to a team.
 
 mod address;
+mod sso;
 
 use crate::{
     args::LoginArgs,
@@ -13,17 +14,20 @@ use crate::{
 use address::GRPC_ADDRESS_HINT;
 pub(crate) use address::LoginAddress;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use matrixai_client::{Client, Error, ErrorKind, Result, Signer, rpc, text};
+use matrixai_client::{Client, Error, ErrorKind, Result, Signer, format::short_id, rpc, text};
+use matrixai_portal::api::Granted;
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{Hash, sha256};
+use matrixai_protocol::{Hash, calendar::format_utc, sha256};
 use matrixai_transport::{
     HostPort, ServerKind, certificate_pem, presented_certificates, probe_server,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
 
 /// The refusal for a new account in a cluster that demands a minimum balance.
 const UNFUNDED: &str = "account_unfunded";
+/// The refusal for a new account that the administrators of a closed network have not admitted.
+const CLOSED: &str = "network_closed";
 const FINGERPRINT_HINT: &str = "; a cluster with TLS needs `matrixai login ADDRESS#FINGERPRINT`";
 
 /// Logs in. `own_key` is a key file that the user already has, which is copied into the context.
@@ -32,23 +36,13 @@ pub(crate) async fn run(
     (own_key, tls_ca): (Option<&Path>, Option<&Path>),
     format: Format,
 ) -> Result<()> {
-    let LoginAddress { coordinators, fingerprint } = LoginAddress::parse(&args.address)?;
-    let name = args.name.clone().unwrap_or_else(|| default_name(&coordinators[0]));
-    contexts::check_name(&name)?;
-    let own_signer = own_key.map(keys::read).transpose()?;
-    let pem = match (fingerprint, tls_ca) {
-        (Some(fingerprint), _) => Some(fetch_authority(&coordinators, &fingerprint).await?),
-        (None, file) => {
-            let pem = file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose()?;
-            check_servers(&coordinators, pem.is_some()).await?;
-            pem
-        }
-    };
-
+    let own_signer = own_key.filter(|_| !args.sso).map(keys::read).transpose()?;
     let store = ContextStore::of_user()?;
-    let authority = pem.map(|pem| store.save_authority(&pem)).transpose()?;
+    let (name, mut cluster, authority) = match &args.address {
+        Some(address) => new_context(&store, address, args.name.clone(), tls_ca).await?,
+        None => stored_context(&store, args.name.clone())?,
+    };
     let dialer = rpc::dialer(authority.as_ref().map(|file| store.authority_path(file)).as_deref())?;
-    let mut cluster: Vec<String> = coordinators.iter().map(HostPort::to_string).collect();
     let client = terminal::connect(&cluster, dialer).await.map_err(|error| match authority {
         Some(_) => error,
         None => error.with_hint(FINGERPRINT_HINT),
@@ -67,28 +61,91 @@ pub(crate) async fn run(
         }
     }
 
-    let signer = match own_key.zip(own_signer) {
-        Some((file, signer)) => copy_key(&store, &name, file).map(|()| signer)?,
-        None => keys::read_or_create(&store.key_path(&name))?,
+    let key = store.key_path(&name);
+    let (mut value, text) = if args.sso {
+        let signed_on = sso::sign_on(args, &client, (&store, &name)).await?;
+        if let Some(file) = own_key {
+            output::note(&format!(
+                "Commands still prefer the key in {} to the context's key.",
+                file.display()
+            ));
+        }
+        describe_sign_on(&signed_on)
+    } else {
+        let signer = match own_key.zip(own_signer) {
+            Some((file, signer)) => copy_key(&store, &name, file).map(|()| signer)?,
+            None => keys::read_or_create(&key)?,
+        };
+        let (account, is_open, advice) =
+            open_account(&client.with_reader(&signer), &signer).await?;
+        let account = hex::encode(account);
+        (
+            json!({ "account": account, "open": is_open }),
+            format!("account  {account}\nkey      {}\n{advice}", key.display()),
+        )
     };
-    let (account, is_open) = open_account(&client.with_reader(&signer), &signer).await?;
     let trust = store.find(&name).ok().flatten().map(|former| former.trust).unwrap_or_default();
     store.save(&name, &ContextRecord { cluster: cluster.clone(), cluster_id, authority, trust })?;
     store.set_current(&name)?;
 
-    let (account, key) = (hex::encode(account), store.key_path(&name));
-    let value = json!({ "context": name, "cluster": cluster, "account": account, "open": is_open, "file": key });
-    output::show(format, &value, || {
-        let advice = if is_open {
-            "Whoever has the key can spend the account's money. `matrixai account backup FILE` \
-             saves a copy."
-        } else {
-            "This cluster opens an account only after a payment to it. Then run `matrixai account \
-             new`."
-        };
-        format!("context  {name}\naccount  {account}\nkey      {}\n{advice}", key.display())
-    });
+    (value["context"], value["cluster"], value["file"]) = (json!(name), json!(cluster), json!(key));
+    output::show(format, &value, || format!("context  {name}\n{text}"));
     Ok(())
+}
+
+/// A context's name, its coordinators' addresses, and the name of its CA's file.
+type Destination = (String, Vec<String>, Option<String>);
+
+/// Finds and stores the CA certificate of the cluster that a login line names.
+async fn new_context(
+    store: &ContextStore,
+    address: &str,
+    name: Option<String>,
+    tls_ca: Option<&Path>,
+) -> Result<Destination> {
+    let LoginAddress { coordinators, fingerprint } = LoginAddress::parse(address)?;
+    let name = name.unwrap_or_else(|| default_name(&coordinators[0]));
+    contexts::check_name(&name)?;
+    let pem = match (fingerprint, tls_ca) {
+        (Some(fingerprint), _) => Some(fetch_authority(&coordinators, &fingerprint).await?),
+        (None, file) => {
+            let pem = file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose()?;
+            check_servers(&coordinators, pem.is_some()).await?;
+            pem
+        }
+    };
+    let authority = pem.map(|pem| store.save_authority(&pem)).transpose()?;
+    Ok((name, coordinators.iter().map(HostPort::to_string).collect(), authority))
+}
+
+/// Returns the context of this name, or the current one.
+fn stored_context(store: &ContextStore, name: Option<String>) -> Result<Destination> {
+    let name = name.or_else(|| store.current()).unwrap_or_default();
+    let record = store.find(&name)?.ok_or_else(|| {
+        Error::usage("there is no stored context to sign on to")
+            .with_hint(": the first sign-on needs `matrixai login --sso ADDRESS#FINGERPRINT`")
+    })?;
+    Ok((name, record.cluster, record.authority))
+}
+
+fn describe_sign_on(
+    sso::SignedOn { granted, name, other_teams }: &sso::SignedOn,
+) -> (Value, String) {
+    let Granted { team, account, member, role, expires_ms } = granted;
+    let value = json!({
+        "account": account, "open": true, "person": name, "team": team, "member": member, "role": role,
+        "expires_ms": expires_ms, "other_teams": other_teams,
+    });
+    let mut text = format!(
+        "person   {}\nteam     {team} (account {})\nmember   {member}\nrole     {role}\nexpires  {} UTC",
+        output::one_line(name),
+        short_id(&hex::decode(account).unwrap_or_default()),
+        format_utc(*expires_ms)
+    );
+    if !other_teams.is_empty() {
+        text += &format!("\n--team selects one of your other teams: {}.", other_teams.join(", "));
+    }
+    (value, text)
 }
 
 /// Returns the host, with the colons of an IPv6 address replaced.
@@ -170,15 +227,31 @@ fn copy_key(store: &ContextStore, name: &str, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Opens the key's account unless it has one. Returns the account's id and whether it is open.
-async fn open_account(client: &Client, signer: &Signer) -> Result<(Vec<u8>, bool)> {
-    let id = client.own_account(signer).await?;
-    if client.account(&id).await.is_ok_and(|account| account.key == signer.public_key()) {
-        return Ok((id, true));
+/// Opens the key's account unless it has one, or belongs to a team. Returns the account's id, whether it is
+/// open, and advice for the user.
+async fn open_account(client: &Client, signer: &Signer) -> Result<(Vec<u8>, bool, String)> {
+    const OPEN: &str = "Whoever has the key can spend the account's money. `matrixai account backup FILE` saves a copy.";
+    let (id, key) = (client.own_account(signer).await?, signer.public_key());
+    match client.account(&key).await {
+        Ok(v1::Account { member: Some(member), key_status, .. }) if key_status == "valid" => {
+            return Ok((
+                id,
+                true,
+                format!("The key acts for this account as its member {:?}.", member.name),
+            ));
+        }
+        Ok(account) if account.key == key => return Ok((id, true, OPEN.to_owned())),
+        _ => {}
     }
-    match client.submit_one(signer, Kind::CreateAccount(v1::CreateAccount::default())).await {
-        Ok(id) => Ok((id, true)),
-        Err(error) if error.name() == UNFUNDED => Ok((id, false)),
-        Err(error) => Err(error),
-    }
+    let advice = match client.submit_one(signer, Kind::CreateAccount(v1::CreateAccount::default())).await {
+        Ok(id) => return Ok((id, true, OPEN.to_owned())),
+        Err(error) if error.name() == UNFUNDED => "This cluster opens an account only after a payment to it. Then run `matrixai account new`.".to_owned(),
+        Err(error) if error.name() == CLOSED => {
+            let has_portal = !client.status().await?.portal.is_empty();
+            let alternative = if has_portal { " If your organisation has single sign-on, run `matrixai login --sso` instead." } else { "" };
+            format!("This network is closed. Ask an administrator to run `matrixai admin admit {}`, and then run `matrixai account new`.{alternative}", hex::encode(key))
+        }
+        Err(error) => return Err(error),
+    };
+    Ok((id, false, advice))
 }

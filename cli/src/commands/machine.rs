@@ -38,10 +38,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
             };
             set_drained(context, &machine, false, text).await
         }
-        MachineCommand::Lend { account, weight, cores, hours, end } => {
+        MachineCommand::Lend { account, all, weight, cores, hours, end } => {
             let weight = if end { 0 } else { weight };
             let (to, own_id) = (
-                context.resolve_id(IdKind::Account, &account).await?,
+                match account {
+                    Some(account) => context.resolve_id(IdKind::Account, &account).await?,
+                    None => Vec::new(),
+                },
                 context.client().await?.own_account(&context.signer()?).await?,
             );
             let success_text = match (end, to == own_id) {
@@ -49,14 +52,15 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
                 (false, true) => "your own share is set".to_owned(),
                 (false, false) => {
                     format!(
-                        "the loan starts once the borrower runs `matrixai machine borrow {}`; \
+                        "the loan starts once a borrower runs `matrixai machine borrow {}`; \
                          machines run other accounts' programs only if their workers were started \
                          with `--programs renters`",
                         hex::encode(own_id)
                     )
                 }
             };
-            let lend = v1::LendMachines { to, weight, cores_max: cores, hours_max: hours };
+            let lend =
+                v1::LendMachines { to, weight, cores_max: cores, hours_max: hours, to_all: all };
             context.submit(Kind::LendMachines(lend), &success_text).await
         }
         MachineCommand::Borrow { account, end } => {
@@ -151,13 +155,20 @@ async fn loans(context: &CliContext) -> Result<()> {
     let all = |loans: &[v1::Loan]| loans.iter().map(value).collect::<Vec<_>>();
     output::show(
         context.format,
-        &json!({ "lent": all(&reply.lent), "borrowed": all(&reply.borrowed) }),
+        &json!({
+            "lent": all(&reply.lent), "borrowed": all(&reply.borrowed), "offered": all(&reply.offered),
+            "lent_to_all": reply.lent_to_all.as_ref().map(value),
+        }),
         || {
             let row = |loan: &v1::Loan| {
                 let max_cores =
                     if loan.cores_max == 0 { "all".to_owned() } else { loan.cores_max.to_string() };
-                let state = if loan.accepted { "in use" } else { "not accepted" };
-                let (owner, user) = (hex::encode(&loan.owner), hex::encode(&loan.user));
+                let (user, state) = match (loan.user.is_empty(), loan.accepted) {
+                    (true, _) => ("all".to_owned(), "offered"),
+                    (false, true) => (hex::encode(&loan.user), "in use"),
+                    (false, false) => (hex::encode(&loan.user), "not accepted"),
+                };
+                let owner = hex::encode(&loan.owner);
                 let hours = if loan.hours_max == 0 {
                     String::new()
                 } else {
@@ -174,8 +185,18 @@ async fn loans(context: &CliContext) -> Result<()> {
                     state.to_owned(),
                 ]
             };
-            let rows: Vec<Vec<String>> =
-                reply.lent.iter().chain(&reply.borrowed).map(row).collect();
+            let offered = reply
+                .offered
+                .iter()
+                .filter(|loan| reply.borrowed.iter().all(|of| of.owner != loan.owner));
+            let rows: Vec<Vec<String>> = reply
+                .lent_to_all
+                .iter()
+                .chain(&reply.lent)
+                .chain(&reply.borrowed)
+                .chain(offered)
+                .map(row)
+                .collect();
             output::table(
                 &["owner", "user", "weight", "cores", "at most", "recent core hours", ""],
                 &rows,

@@ -28,7 +28,7 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
     let request = v1::ExplainArrayRequest { job: context.resolve_id(IdKind::Job, job).await? };
     let job = client.job(&request.job).await?;
     if job.array.is_none() {
-        if JobState::of(&job) == JobState::Waiting {
+        if JobState::of(&job) == JobState::Waiting && !job.in_house {
             // A training job's order for machines has the same id as the job.
             return order::explain(context, &hex::encode(&job.id)).await;
         }

@@ -19,7 +19,7 @@ pub(super) fn record_json(task: &v1::TaskRecord) -> Value {
     let files: Vec<Value> = task.outputs.iter().map(file).collect();
     json!({
         "task": task_index(task), "end": task.end, "code": task.code, "attempt": task.attempt, "started_us": task.started_us,
-        "ran_us": task.ran_us, "stdout": String::from_utf8_lossy(&task.stdout), "stdout_bytes": task.stdout_bytes,
+        "ran_us": task.ran_us, "cpu_us": task.cpu_us, "stdout": String::from_utf8_lossy(&task.stdout), "stdout_bytes": task.stdout_bytes,
         "stderr": String::from_utf8_lossy(&task.stderr), "stderr_bytes": task.stderr_bytes, "peak_kib": task.peak_kib,
         "machine": hex::encode(&task.machine), "files": files, "last_failed": failed,
     })

@@ -6,6 +6,7 @@ use super::{
     waiting::{self, WaitReasons, interruptible, with_wait_reasons},
 };
 use crate::{args::RentArgs, output};
+use matrixai_client::money::units;
 use matrixai_client::{
     Client, Error, ErrorKind, JobState, Result,
     array::{ArraySpec, Entrypoint, PreparedArray, RentalSpec, newest_save},
@@ -117,7 +118,10 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
 .with_hint(": to get a new key, download the save with `matrixai fetch`, and send it with --input"));
     }
     let only_own = !trust.is_empty() && trust.iter().all(|owner| owner == "self");
-    let rents = parse_mai(&args.budget)? > 0 && !only_own;
+    let member = client.own_membership(&context.signer()?).await.1;
+    let has_no_budget =
+        member.and_then(|of| of.terms).is_some_and(|terms| units(&terms.daily_budget) == 0);
+    let rents = parse_mai(&args.budget)? > 0 && !only_own && !has_no_budget;
     let mut query = args.query.clone().unwrap_or_default();
     if rents {
         // One of the account's own machines would take the only task, and leave the paid one idle.

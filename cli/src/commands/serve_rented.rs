@@ -6,27 +6,30 @@ use crate::{
     language::{line, market, rented::RentedModel, served::ServedModels},
     output,
 };
-use matrixai_client::{Error, Result};
-use matrixai_infer::{Buyer, Router, RouterSettings, SHARE_E6};
+use matrixai_client::{Error, Result, market::RentalObstacle};
+use matrixai_infer::{Buyer, Router, RouterSettings};
 use matrixai_protocol::money::rounded;
 use std::time::Duration;
 use tokio::{runtime::Runtime, time::timeout};
 
 /// The public name of the jobs, which must not reveal the model's.
 const JOB_NAME: &str = "serve";
+/// The time for which a command without a budget waits for a coordinator.
+const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// The time for which the last checks are awaited when the server stops.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the model until the process receives SIGINT or SIGTERM, or the budget is spent.
 pub(crate) fn run(runtime: &Runtime, context: &CliContext, args: &ServeArgs) -> Result<()> {
-    if args.market.budget.is_none() && !args.market.own_machines {
+    let falls_back = args.market.budget.is_none() && !args.market.own_machines;
+    if falls_back && !runtime.block_on(has_in_house_machines(context)) {
         return Err(Error::usage(
             "give --budget to rent machines, --own-machines to use yours, or --here to serve on \
              this computer",
         ));
     }
     let listener = serve::listen(args)?;
-    let Some((buyer, router, models)) = runtime.block_on(start(context, args))? else {
+    let Some((buyer, router, models)) = runtime.block_on(start(context, args, falls_back))? else {
         return Ok(());
     };
     let served =
@@ -49,6 +52,15 @@ pub(crate) fn run(runtime: &Runtime, context: &CliContext, args: &ServeArgs) -> 
     })
 }
 
+/// Returns whether the account owns or borrows a machine. Without a key or a cluster, it has none.
+async fn has_in_house_machines(context: &CliContext) -> bool {
+    let listed = async {
+        let signer = context.signer()?;
+        context.client().await?.in_house_machines(&signer).await
+    };
+    timeout(CONNECT_WAIT, listed).await.is_ok_and(|own| own.is_ok_and(|own| !own.is_empty()))
+}
+
 pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<Option<T>> {
     let interrupted = termination_signal()?;
     tokio::select! {
@@ -61,14 +73,14 @@ pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Resu
 async fn start(
     context: &CliContext,
     args: &ServeArgs,
+    falls_back: bool,
 ) -> Result<Option<(Buyer, Router, ServedModels)>> {
     let (buyer, options) = (market::buyer(context).await?, args.served.options());
-    let mut model = RentedModel::open(
-        &buyer,
-        args.market.terms(&context.default_trust, JOB_NAME, Some(1))?,
-        &options,
-    )
-    .await?;
+    let mut terms = args.market.terms(&context.default_trust, JOB_NAME, Some(1))?;
+    if falls_back {
+        terms.fall_back(RentalObstacle::NoBudget);
+    }
+    let mut model = RentedModel::open(&buyer, terms, &options).await?;
     let (plan, pinned) = model.plan(&buyer).await?;
     model.terms.keep_current_workers(&plan);
     let name =
@@ -84,7 +96,7 @@ async fn start(
         replicas_min: 0,
         replicas_max: args.replicas.into(),
         idle: Duration::from_secs(args.idle_s),
-        share_e6: if model.terms.uses_own_machines { 0 } else { SHARE_E6 },
+        share_e6: plan.share_e6(),
     };
     let router =
         Router::start((&buyer, &model.terms, &(&plan).into()), &pinned, settings, None).await?;

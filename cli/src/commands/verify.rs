@@ -3,7 +3,7 @@
 use super::{CliContext, block::receipt};
 use crate::{args::VerifyArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use matrixai_client::{Error, Result, proof};
+use matrixai_client::{Error, Result, money::parse_mai, proof};
 #[cfg(feature = "servers")]
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
@@ -14,7 +14,7 @@ pub(super) const EVIDENCE_FIELD: &str = "equivocation";
 
 pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     let file = proof::read_receipt_file(&args.file)?;
-    let (cluster_id, mut value, text) = match file["contradiction"].as_str() {
+    let (cluster_id, mut value, mut text) = match file["contradiction"].as_str() {
         Some(proof) => with_servers!(verify_contradiction(proof).map_err(|reason| {
             Error::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
         }))?,
@@ -23,6 +23,10 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
         }
         None => receipt::verify(&file)?,
     };
+    if value.get("job").is_some() && is_in_house(&file) {
+        value["in_house"] = true.into();
+        text.push_str("\nThe job ran in-house, so no independent machine has checked its work.");
+    }
     let cluster = hex::encode(cluster_id);
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != cluster_id) {
         return Err(Error::refused(format!(
@@ -39,6 +43,13 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     };
     output::show(context.format, &value, || format!("Cluster   {cluster}{known}\n{text}"));
     Ok(())
+}
+
+/// Returns whether a receipt is that of an in-house training. A block does not cover the field `in_house`, but it covers
+/// the escrow, and no other training settles without any money.
+fn is_in_house(receipt: &Value) -> bool {
+    let held = receipt["escrow"]["held"].as_str().and_then(|amount| parse_mai(amount).ok());
+    receipt["in_house"] == true || receipt["state"] == "settled" && held == Some(0)
 }
 
 #[cfg(feature = "servers")]

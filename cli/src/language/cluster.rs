@@ -68,6 +68,8 @@ pub(crate) async fn run(
     let file = &LanguageFile { order, ..given.clone() };
     let (model, adapter) = (file.language.model.as_deref(), file.language.adapter.as_deref());
     if file.order.trust_options().is_only_self()
+        && !file.order.own_machines
+        && staged::can_train(file, submission)
         || Pretrained::base_listing(model, adapter, &inputs::reader()).is_some()
     {
         // `run_attached` applies the default itself, and would take an empty list for none given.
@@ -84,6 +86,7 @@ pub(crate) async fn run(
     if submission.plan_only {
         let options = plan.spec.language().map(|language| language.options).unwrap_or_default();
         let value = json!({
+            "in_house": plan.is_in_house(),
             "precision": options.precision.as_str(),
             "recompute": options.recompute,
             "objective": options.objective.as_str(),
@@ -142,7 +145,7 @@ async fn run_attached(
         stages,
         query: file.order.query.clone(),
         verifiers: file.order.verifiers.clone(),
-        own_machines: false,
+        own_machines: file.order.own_machines,
         encryption: crate::args::TrustArgs {
             trust: file.order.trust.clone(),
             disclose: file.order.disclose,

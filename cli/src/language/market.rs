@@ -109,6 +109,7 @@ impl ModelMarketArgs {
             .map(|()| true);
         }
         let mut value = json!({
+            "in_house": plan.is_in_house(),
             "machines": plan.placement.machine_count(),
             "places": places(&plan.rentals()),
             "summary": lines.join("\n"),

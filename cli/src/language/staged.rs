@@ -3,6 +3,7 @@
 //! same weights as `--here --sync step`. The adapter is saved with its proof.
 
 use super::{
+    cluster::Submission,
     interrupt::Interrupt,
     line,
     local::{self, LocalOutcome},
@@ -17,7 +18,10 @@ use matrixai_client::{
     money,
     training::{
         InputReader,
-        language::{LanguageFile, LanguageJob, LanguageOptions, SyncMode, staged_output_directory},
+        language::{
+            LanguageFile, LanguageJob, LanguageOptions, ObjectiveChoice, SyncMode, TuningMethod,
+            staged_output_directory,
+        },
     },
 };
 use matrixai_infer::{
@@ -87,7 +91,12 @@ pub(super) async fn run(
         Some(_) if !language.options.objective.is_sft() => Err(Error::usage(format!(
             "DPO and GRPO need the whole model on each machine, which {subject} does not allow: \
              use --here instead, which trains on your own computer"
-        ))),
+        ))
+        .with_hint(if terms.uses_own_machines {
+            ", or --own-machines without --stages"
+        } else {
+            ""
+        })),
         Some(_) => Ok(()),
         None if options.model.is_none() => Err(Error::usage(format!(
             "{subject} trains only LoRA adapters, which need a --model: --here can train a new model"
@@ -157,8 +166,20 @@ async fn plan(
     let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
     let passes = PASSES_PER_TOKEN + u64::from(run.language.options.recompute);
     let workload = Workload { sequences, tokens: passes * tokens_max, tokens_max };
+    terms.fall_back_if_needed(buyer, &pinned.model, workload).await?;
     let plan = Plan::of(buyer, terms, &pinned.model, workload).await?;
     Ok((source, pinned, plan))
+}
+
+/// Returns whether the options allow a training whose adapter stays in this process.
+pub(super) fn can_train(file: &LanguageFile, submission: Submission<'_>) -> bool {
+    let options = &file.language;
+    options.has_base_model()
+        && options.method != Some(TuningMethod::Full)
+        && options.reward.is_empty()
+        && options.objective.is_none_or(|objective| objective == ObjectiveChoice::Sft)
+        && (submission.plan_only || !submission.detach)
+        && check_options("", file).is_ok()
 }
 
 /// Refuses the options that only a training job of the ledger has.

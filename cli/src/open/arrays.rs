@@ -36,13 +36,14 @@ pub(super) async fn start(
     submit(client, signer, array).await
 }
 
-/// Reruns the unsuccessful tasks of a job, and returns the id of the new job.
+/// Reruns the unsuccessful tasks of a job under its project, and returns the id of the new job.
 pub(super) async fn retry(
     client: &Client,
     signer: &Signer,
     job: &[u8],
     budget: Option<u128>,
 ) -> Result<Vec<u8>> {
+    let client = &client.clone().with_project(&client.job(job).await?.project)?;
     submit(client, signer, prepare_retry(client, signer, job, budget).await?).await
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Connector {
     /// The context's default of `--trust`.
     pub(super) default_trust: Vec<String>,
     acknowledgements: Option<PathBuf>,
+    /// The project of the jobs that the call submits, or an empty string.
+    project: String,
 }
 
 impl Background {
@@ -77,13 +79,20 @@ impl Connector {
             default_trust: context.default_trust.clone(),
             dialer: context.dialer.clone(),
             acknowledgements: context.acknowledgements.clone(),
+            project: String::new(),
         }
+    }
+
+    /// Returns a connector whose clients submit their jobs under this project.
+    pub(super) fn for_project(&self, project: String) -> Self {
+        Self { project, ..self.clone() }
     }
 
     /// Connects a client that reports nothing to the terminal. It reads private data as `reader`.
     pub(super) async fn connect(self, reader: Option<&Signer>) -> Result<Client> {
         let client = Client::builder(self.cluster).dialer(self.dialer).connect().await?;
-        let client = client.with_acknowledgements(self.acknowledgements);
+        let client =
+            client.with_acknowledgements(self.acknowledgements).with_project(&self.project)?;
         Ok(match reader {
             Some(reader) => client.with_reader(reader),
             None => client,

@@ -95,13 +95,13 @@ async fn prepare(buyer: &Buyer, (arguments, default_trust): Arguments<'_>) -> Re
     let source = source.ok_or_else(|| Error::usage("the batch needs a model and an input"))?;
     terms.admit_requests(&batch);
     terms.admit_model(&source);
-    let model = &batch.pinned().model;
+    let (model, workload) = (&batch.pinned().model, Workload::of(&batch.missing()));
+    terms.fall_back_if_needed(buyer, model, workload).await?;
     if Placement::needs_stages(buyer, &terms, model).await? {
         return Err(Error::usage(
             "the model must be split into stages, which only `matrixai infer` can do",
         ));
     }
-    let workload = Workload::of(&batch.missing());
     if workload.sequences == 0 {
         let cause = batch.first_error().map(|of| format!(" ({of})")).unwrap_or_default();
         let text = format!("the file has no request that the model can answer{cause}");

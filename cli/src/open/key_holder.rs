@@ -51,6 +51,7 @@ impl Drop for ScratchDir {
 #[derive(Debug)]
 pub(super) struct LocalKeyHolder {
     key_file: PathBuf,
+    default_project: String,
     signer: OnceLock<Arc<Signer>>,
     scratch: PathBuf,
     background: Background,
@@ -70,6 +71,7 @@ impl LocalKeyHolder {
         };
         Ok(Self {
             key_file,
+            default_project: context.project.clone(),
             signer,
             models: Arc::new(Mutex::new(ModelCache::new(scratch.join("models")))),
             scratch,
@@ -84,21 +86,31 @@ impl LocalKeyHolder {
         &self,
         call: impl AsyncFnOnce(&Client, &Signer) -> Result<T> + Send + 'static,
     ) -> Result<T, AgentError> {
+        self.with_client_in(self.default_project.clone(), call).await
+    }
+
+    /// Works like [`Self::with_client`], and attributes what the call submits to a project.
+    async fn with_client_in<T: Send + 'static>(
+        &self,
+        project: String,
+        call: impl AsyncFnOnce(&Client, &Signer) -> Result<T> + Send + 'static,
+    ) -> Result<T, AgentError> {
         let signer = self.signer().ok_or_else(|| AgentError::Refused(NO_KEY.to_owned()))?;
-        let connector = self.connector.clone();
+        let connector = self.connector.for_project(project);
         self.background
             .run(async move || call(&connector.connect(Some(&signer)).await?, &signer).await)
             .await
     }
 
-    /// Returns a future that runs an inference call on an executor, for the key's account.
+    /// Returns a future that runs an inference call on an executor, for the key's account and a project.
     fn with_buyer<T: Send + 'static, F: AsyncFnOnce(&Buyer) -> Result<T> + Send + 'static>(
         &self,
         executor: &Background,
+        project: String,
         call: F,
     ) -> impl Future<Output = Result<T, AgentError>> + use<T, F> {
         let (executor, connector, signer) =
-            (executor.clone(), self.connector.clone(), self.signer());
+            (executor.clone(), self.connector.for_project(project), self.signer());
         async move {
             let signer = signer.ok_or_else(|| AgentError::Refused(NO_KEY.to_owned()))?;
             executor
@@ -128,6 +140,10 @@ impl LocalAgent for LocalKeyHolder {
 
     fn key_file(&self) -> &Path {
         &self.key_file
+    }
+
+    fn default_project(&self) -> &str {
+        &self.default_project
     }
 
     fn create_key(&self) -> std::result::Result<Arc<Signer>, String> {
@@ -164,10 +180,16 @@ impl LocalAgent for LocalKeyHolder {
             .await
     }
 
-    async fn start_array(&self, mut request: ArrayRequest) -> Result<Vec<u8>, AgentError> {
+    async fn start_array(
+        &self,
+        mut request: ArrayRequest,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError> {
         request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
-        self.with_client(async move |client, signer| arrays::start(client, signer, request).await)
-            .await
+        self.with_client_in(project, async move |client, signer| {
+            arrays::start(client, signer, request).await
+        })
+        .await
     }
 
     async fn plan_retry(&self, job: Vec<u8>, budget: Option<u128>) -> Result<JobPlan, AgentError> {
@@ -212,25 +234,35 @@ impl LocalAgent for LocalKeyHolder {
         self.background.run(plan).await
     }
 
-    async fn start_training(&self, mut request: TrainingRequest) -> Result<Vec<u8>, AgentError> {
+    async fn start_training(
+        &self,
+        mut request: TrainingRequest,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError> {
         request.trust = trust_or_default(&request.trust, &self.connector.default_trust, false);
-        self.with_client(async move |client, signer| training::start(client, signer, request).await)
-            .await
+        self.with_client_in(project, async move |client, signer| {
+            training::start(client, signer, request).await
+        })
+        .await
     }
 
     async fn plan_inference(&self, arguments: Vec<String>) -> Result<JobPlan, AgentError> {
         let trust = self.connector.default_trust.clone();
         let plan = async move |buyer: &Buyer| inference::plan(buyer, (arguments, &trust)).await;
-        self.with_buyer(&self.background, plan).await
+        self.with_buyer(&self.background, String::new(), plan).await
     }
 
-    async fn start_inference(&self, arguments: Vec<String>) -> Result<Vec<u8>, AgentError> {
+    async fn start_inference(
+        &self,
+        arguments: Vec<String>,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError> {
         let trust = self.connector.default_trust.clone();
         let start = async move |buyer: &Buyer| inference::start(buyer, (arguments, &trust)).await;
-        let (job, out) = self.with_buyer(&self.background, start).await?;
+        let (job, out) = self.with_buyer(&self.background, project.clone(), start).await?;
         // If collecting fails, the job's page has the command that continues it.
         let collect = async move |buyer: &Buyer| inference::collect(buyer, &out).await;
-        tokio::spawn(self.with_buyer(&self.collectors, collect));
+        tokio::spawn(self.with_buyer(&self.collectors, project, collect));
         Ok(job)
     }
 

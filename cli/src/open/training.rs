@@ -108,9 +108,14 @@ async fn prepare(
     let TrainingRequest { name, directory, data, model, machines, budget, query, verifiers, trust } =
         request;
     let reader = reader(directory);
+    let own_machines = match signer {
+        Some(signer) if budget > 0 => must_train_in_house(client, signer, budget).await,
+        _ => budget == 0,
+    };
     let rental = RentalOptions {
         machines,
-        total_limit: Some(mai(budget)),
+        total_limit: (!own_machines).then(|| mai(budget)),
+        own_machines,
         query,
         verifiers,
         trust,
@@ -126,14 +131,10 @@ async fn prepare(
             };
             market.iter().for_each(|market| options.fit_to_market(market));
             let mut job = Box::new(TableJob::from_options(&options, &reader)?);
-            if let Some(signer) = signer {
-                job.resolve_trust(client, signer).await?;
-            }
-            let market = match signer {
-                Some(signer) => MarketSnapshot::for_job(client, signer, &job).await?,
-                None => None,
+            let plan = match signer {
+                Some(signer) => job.plan_on(client, signer, false).await?,
+                None => job.plan(None)?,
             };
-            let plan = job.plan(market.as_ref())?;
             plan.refusal.map_or(Ok(PlannedJob::Table { job, summary: plan.summary }), Err)
         }
         RequestedModel::Language { base, steps } => {
@@ -151,6 +152,13 @@ async fn prepare(
             Ok(PlannedJob::Language { job, plan })
         }
     }
+}
+
+/// Returns whether the signer cannot pay a budget, but has own or borrowed machines. The form suggests a budget, so one
+/// does not show that the user insists on rented machines.
+async fn must_train_in_house(client: &Client, signer: &Signer, budget: u128) -> bool {
+    client.lack_of_funds(signer, budget).await.is_ok_and(|lack| lack.is_some())
+        && client.in_house_machines(signer).await.is_ok_and(|own| !own.is_empty())
 }
 
 /// Returns a reader that never prompts, and that keeps a damaged upload from crashing the server.

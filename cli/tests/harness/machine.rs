@@ -142,7 +142,11 @@ impl Machine {
 
     /// Signs a command with the machine's key.
     pub fn seal(&self, kind: Kind) -> Envelope {
-        let batch = Batch { commands: vec![Command { kind: Some(kind) }], linked: false };
+        let batch = Batch {
+            project: String::new(),
+            commands: vec![Command { kind: Some(kind) }],
+            linked: false,
+        };
         let (id, payload) = (random().unwrap(), batch.encode_to_vec());
         self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms(), payload)
     }

@@ -40,6 +40,24 @@ impl Person {
         Self { account, key: home.join(key), directory: home.join(name), env }
     }
 
+    /// Returns a user of the same cluster who has the key file `NAME.key` beside this user's, which need not exist yet.
+    pub fn colleague(&self, name: &str) -> Self {
+        let (directory, key) =
+            (self.directory.with_file_name(name), self.key.with_file_name(format!("{name}.key")));
+        fs::create_dir(&directory).unwrap();
+        let mut env = self.env.clone();
+        env.push(("MATRIXAI_KEY", key.display().to_string()));
+        env.push(("XDG_CACHE_HOME", format!("{}-cache", directory.display())));
+        Self { account: self.account.clone(), key, directory, env }
+    }
+
+    /// Adds a member to this user's account with these options of `access add`, and returns it.
+    pub fn add_member(&self, name: &str, options: &str) -> Self {
+        let member = self.colleague(name);
+        self.stdout_of(&format!("access add {name} {options} --out"), member.key.to_str().unwrap());
+        member
+    }
+
     /// Returns a user who has nothing but an empty directory below `home`.
     pub fn newcomer(home: &Path, name: &str) -> Self {
         let directory = home.join(name);
@@ -120,6 +138,17 @@ impl Person {
         let ended = self.run(words, last);
         assert_eq!(ended.status, 0, "{words} {last}: {ended:?}");
         ended.stdout
+    }
+
+    /// Runs a command that must be refused, and returns the name of the error.
+    pub fn refusal(&self, words: &str) -> String {
+        let ended = self.run(&format!("--output json {words}"), "");
+        assert_ne!(ended.status, 0, "{words}: {ended:?}");
+        let printed: Value = serde_json::from_str(
+            ended.stdout.lines().last().unwrap_or_else(|| panic!("{words}: {ended:?}")),
+        )
+        .unwrap();
+        printed["error"]["code"].as_str().unwrap_or_else(|| panic!("{words}: {ended:?}")).to_owned()
     }
 
     pub fn json(&self, words: &str, last: &str) -> Value {

@@ -64,6 +64,7 @@ impl Trainings {
         };
         change(&mut spec, &mut order);
         let job = SubmitTraining {
+            in_house: false,
             trust: None,
             name: "a moment".into(),
             verifier_query: query.to_owned(),

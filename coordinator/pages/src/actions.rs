@@ -102,6 +102,13 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
             (Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? }), "/account")
         }
         "extend-rent" => (Kind::RenewAgreement(renewal(form)?), "/account"),
+        "revoke" => {
+            let name = form.raw("member").to_owned();
+            (
+                Kind::RevokeAccess(v1::RevokeAccess { name, keeps_members: false }),
+                "/account/members",
+            )
+        }
         "stop-job" => (Kind::CancelJob(v1::CancelJob { job: form.id("job")? }), "/jobs"),
         "enrol" => (Kind::EnrolMachine(enrolment(context, form).await?), "/share"),
         "offer" => {

@@ -7,7 +7,7 @@ macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../static/", $name)))),*] };
 }
 
-const FILES: [(&str, &str); 12] = files![
+const FILES: [(&str, &str); 14] = files![
     "style.css",
     "site.js",
     "forms.js",
@@ -18,6 +18,8 @@ const FILES: [(&str, &str); 12] = files![
     "commands.js",
     "wallet.js",
     "keys.js",
+    "membership.js",
+    "sign-on.js",
     "check.js",
     "receipt.js"
 ];

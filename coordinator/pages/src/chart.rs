@@ -1,6 +1,8 @@
 //! Charts as inline SVG, which need no script, scale with the page and take their colours from the
 //! style sheet. Their data also appears in a table or label, for screen readers.
 
+pub(crate) mod daily;
+
 use crate::{
     html::{Html, html},
     units,

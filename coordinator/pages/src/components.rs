@@ -207,8 +207,9 @@ pub(crate) fn badge(state: &str) -> Html {
         "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active"
         | "succeeded" | "written" => "good",
         "drilling" | "working" | "rented" | "training" | "running" | "seeding" | "challenging"
-        | "verifying" | "leased" | "committed" | "revealed" | "revealing" | "replayed"
-        | "follower" | "tickets" | "drawing" | "writing" | "attesting" | "connecting" => "busy",
+        | "verifying" | "checking" | "leased" | "committed" | "revealed" | "revealing"
+        | "replayed" | "follower" | "tickets" | "drawing" | "writing" | "attesting"
+        | "connecting" => "busy",
         "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired"
         | "resting" | "draining" | "undrawn" | "unanswered" | "unattested" | "disputed"
         | "unchecked" => "warn",

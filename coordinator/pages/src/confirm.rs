@@ -1,5 +1,5 @@
-//! The confirmation page shown before money is sent or redirected under `matrixai open`. On a
-//! coordinator, the browser's wallet asks for confirmation instead.
+//! The confirmation page shown under `matrixai open` before money is sent or redirected, or a member is
+//! revoked. On a coordinator, the browser's wallet asks for confirmation instead.
 
 use crate::{
     components::{self, card, heading, paragraph, stack},
@@ -14,7 +14,7 @@ use crate::{
 use actix_web::{HttpResponse, web::Payload};
 use matrixai_protocol::money;
 
-/// Returns the URL to which a payment form is submitted.
+/// Returns the URL to which a form that needs confirmation is submitted.
 pub(crate) fn action(context: &RequestContext, action_name: &str) -> String {
     format!("/{}/{action_name}", if context.site.agent.is_some() { "confirm" } else { "do" })
 }
@@ -52,6 +52,14 @@ fn question(action_name: &str, form: &Form) -> Result<Html> {
                 "Yes, pay them there".to_owned(),
             )
         }
+        "revoke" => {
+            let text = html(
+                "Revoke the member <b>{}</b>, and all members that it has added? Their keys can \
+                 never be used again. Their jobs and rentals continue until you stop them.",
+                &[&form.raw("member")],
+            );
+            (text, "Yes, revoke".to_owned())
+        }
         _ => return Err(PageError::not_found("There is no such page.")),
     };
     let hidden: Vec<(&str, &str)> = form.fields().filter(|(name, _)| *name != "once").collect();
@@ -63,6 +71,9 @@ fn question(action_name: &str, form: &Form) -> Result<Html> {
             &Html::default(),
             (ButtonStyle::Danger, &button),
         ),
-        html("<p><a href=\"/account\">Cancel</a></p>", &[]),
+        html(
+            "<p><a href=\"/account{}\">Cancel</a></p>",
+            &[&(action_name == "revoke").then_some("/members")],
+        ),
     ]))
 }

@@ -165,7 +165,8 @@ pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
     Ok(HttpResponse::Ok().json(matrixai_views::sorted(answer)))
 }
 
-fn attachment(name: &str) -> HttpResponseBuilder {
+/// Starts the response for a download, which a browser saves under this name and never renders.
+pub(crate) fn attachment(name: &str) -> HttpResponseBuilder {
     let mut response = HttpResponse::Ok();
     let disposition = format!("attachment; filename*=UTF-8''{}", percent_encode(name));
     response

@@ -83,19 +83,22 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     check_machine(context, &form).await?;
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
-    let kind = JobFormKind::from_form(&form);
+    let (kind, project) = (JobFormKind::from_form(&form), form.project()?);
     if kind == JobFormKind::Inference {
         let arguments = inference_form::arguments(&form)?;
-        let start = async move |agent: &dyn LocalAgent| agent.start_inference(arguments).await;
+        let start =
+            async move |agent: &dyn LocalAgent| agent.start_inference(arguments, project).await;
         return submit_once(context, &form, start).await;
     }
     if kind.trains() {
         let request = kind.training_request(&form, work_dir, &data)?;
-        return submit_once(context, &form, async move |agent| agent.start_training(request).await)
-            .await;
+        return submit_once(context, &form, async move |agent| {
+            agent.start_training(request, project).await
+        })
+        .await;
     }
     let request = kind.array_request(&form, work_dir, &data)?;
-    submit_once(context, &form, async move |agent| agent.start_array(request).await).await
+    submit_once(context, &form, async move |agent| agent.start_array(request, project).await).await
 }
 
 /// Handles `POST /jobs/ID/plan-retry`, which describes what retrying an array job would cost.

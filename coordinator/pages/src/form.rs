@@ -2,7 +2,7 @@
 
 use crate::problem::{PageError, Result};
 use actix_web::web::Query;
-use matrixai_protocol::{Hash, calendar, money, sha256};
+use matrixai_protocol::{Hash, access, calendar, money, sha256};
 use std::str::FromStr;
 
 /// A form's field names and values, in the order received.
@@ -104,6 +104,20 @@ impl Form {
                 "The {name} must be a positive amount of MAI, such as 1.25 or 1200."
             ))
         })
+    }
+
+    /// Returns the field `project`, which may be empty.
+    ///
+    /// # Errors
+    /// Fails if the ledger would refuse the name.
+    pub(crate) fn project(&self) -> Result<String> {
+        match self.text("project") {
+            name if name.is_empty() || access::is_label(name) => Ok(name.to_owned()),
+            _ => Err(PageError::bad_request(format!(
+                "A project's name has at most {} bytes and no control characters.",
+                access::LABEL_BYTES_MAX
+            ))),
+        }
     }
 
     /// Returns the redirect target from the field `next`, or `fallback` if it is missing or points

@@ -1,7 +1,10 @@
 //! The interfaces that the hosting program (a coordinator or `matrixai open`) provides to the
 //! pages.
 
-use matrixai_proto::{envelope::Signer, v1};
+use matrixai_proto::{
+    envelope::{MEMBER_METADATA, Signer},
+    v1,
+};
 use std::{
     fmt,
     future::poll_fn,
@@ -26,6 +29,11 @@ pub trait Gateway: fmt::Debug + Send + Sync {
     /// Submits a signed envelope of commands to the current leader and returns the commands'
     /// outcomes.
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status>;
+
+    /// Returns the key with which a host without a [`LocalAgent`] follows the events of a closed network.
+    fn signer(&self) -> Option<&Signer> {
+        None
+    }
 }
 
 /// A local program that holds the user's key and acts on the user's behalf. Its errors are
@@ -37,6 +45,9 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
 
     /// Returns the path of the key file, which may not exist yet.
     fn key_file(&self) -> &Path;
+
+    /// Returns the project with which the forms start, or an empty string.
+    fn default_project(&self) -> &str;
 
     /// Creates the user's signing key, unless one exists.
     fn create_key(&self) -> Result<Arc<Signer>, String>;
@@ -53,8 +64,13 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Predicts where an array job would run and what it would cost. Fails if it would be refused.
     async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, AgentError>;
 
-    /// Uploads the files of an array job and submits it. Returns the job's id.
-    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, AgentError>;
+    /// Uploads the files of an array job and submits it under `project`, which may be empty. Returns the
+    /// job's id.
+    async fn start_array(
+        &self,
+        request: ArrayRequest,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError>;
 
     /// Plans the job that [`Self::retry_array`] would start. Fails if it would be refused.
     async fn plan_retry(&self, job: Vec<u8>, budget: Option<u128>) -> Result<JobPlan, AgentError>;
@@ -77,8 +93,12 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// would be refused.
     async fn plan_training(&self, request: TrainingRequest) -> Result<JobPlan, AgentError>;
 
-    /// Uploads the data of a training job and submits it. Returns the job's id.
-    async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError>;
+    /// Uploads the data of a training job and submits it under `project`. Returns the job's id.
+    async fn start_training(
+        &self,
+        request: TrainingRequest,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError>;
 
     /// Plans the batch that the `infer` subcommand with these arguments would start. Fails if the
     /// batch would be refused.
@@ -86,7 +106,11 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
 
     /// Submits such a batch and returns its job's id. The answers are collected into the batch's
     /// directory for as long as the agent runs.
-    async fn start_inference(&self, arguments: Vec<String>) -> Result<Vec<u8>, AgentError>;
+    async fn start_inference(
+        &self,
+        arguments: Vec<String>,
+        project: String,
+    ) -> Result<Vec<u8>, AgentError>;
 
     /// Writes a training job's model into a directory, with its proof if the job has settled.
     async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
@@ -181,7 +205,7 @@ pub struct TrainingRequest {
     pub model: RequestedModel,
     /// The number of machines.
     pub machines: Option<u32>,
-    /// The spending limit, in minor units.
+    /// The spending limit, in minor units. With 0, the job runs on own and borrowed machines.
     pub budget: u128,
     /// The query that each machine must match.
     pub query: Option<String>,
@@ -348,6 +372,14 @@ impl ServiceChannel {
                 poll_fn(|context| service.poll_ready(context).map_err(Into::into)).await?;
                 service.call(request).await.map_err(Into::into)
             })
+        }))
+    }
+
+    /// Returns a channel that adds a membership claim, encoded as binary metadata, to every call.
+    pub(crate) fn with_membership(self, claim: http::HeaderValue) -> Self {
+        Self(Arc::new(move |mut request| {
+            request.headers_mut().insert(MEMBER_METADATA, claim.clone());
+            (self.0)(request)
         }))
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn fields(model: &str, budget: &str, any_machine: bool) -> Html {
             "required placeholder=\"file name\"",
         ),
         input("Directory for the answers and their proof", ("out", "answers"), "required"),
-        widgets::amount("Spending limit in MAI", ("budget", budget)),
+        widgets::model_budget(budget),
         collapsible("more", "More settings", &html("<div class=\"fields\">{}</div>", &[&more])),
     ])
 }
@@ -66,6 +66,7 @@ pub(crate) fn arguments(form: &Form) -> Result<Vec<String>> {
     let query = Some(machine_query(form)?).filter(|query| !query.is_empty());
     // A query from the form selects exactly one machine.
     let machines = if query.is_some() { Some("1".to_owned()) } else { count("machines")? };
+    let budget = text("budget").map(|_| form.amount("budget")).transpose()?;
     let options = [
         ("model", required("model", "Enter the model that should answer.")?),
         ("input", required("path", "Enter the name of the file with the prompts.")?),
@@ -74,12 +75,13 @@ pub(crate) fn arguments(form: &Form) -> Result<Vec<String>> {
         ("max-tokens", count("tokens")?),
         ("machines", machines),
         ("stages", count("stages")?),
-        ("budget", Some(money::exact(form.amount("budget")?))),
+        ("budget", budget.map(money::exact)),
         ("where", query),
         ("verifiers", text("verifiers")),
         ("trust", Some(trusted_owners(form).join(",")).filter(|owners| !owners.is_empty())),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
-    Ok(std::iter::once("infer".to_owned()).chain(options).collect())
+    let own_machines = budget.is_none().then(|| "--own-machines".to_owned());
+    Ok(std::iter::once("infer".to_owned()).chain(options).chain(own_machines).collect())
 }

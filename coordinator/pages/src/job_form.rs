@@ -118,7 +118,9 @@ impl JobFormKind {
     /// # Errors
     /// Fails like [`JobFormKind::arguments`], and if a field contains control characters.
     pub(crate) fn command_line(self, form: &Form, data: &str) -> Result<String> {
-        let (first, last) = self.arguments(form, data)?;
+        let (mut first, last) = self.arguments(form, data)?;
+        let project = form.project()?;
+        first.extend((!project.is_empty()).then(|| format!("--project={project}")));
         if first.iter().chain(&last).any(|word| word.contains(char::is_control)) {
             return Err(PageError::bad_request(
                 "The form's fields must not contain control characters.",
@@ -171,6 +173,23 @@ mod tests {
     }
 
     #[test]
+    fn the_project_reaches_the_command_line() {
+        assert_eq!(
+            command_line("image=a&command=sh&name=n&project=--x+y").unwrap(),
+            "matrixai run --image=a --name=n --no-folder --project='--x y' -- sh"
+        );
+        assert!(command_line(&format!("image=a&project={}", "é".repeat(33))).is_err());
+    }
+
+    #[test]
+    fn a_model_job_without_a_budget_uses_own_machines() {
+        for form in ["kind=language", "kind=inference&model=m&path=p&out=o"] {
+            let line = command_line(form).unwrap();
+            assert!(line.ends_with(" --own-machines") && !line.contains("=0"), "{line}");
+        }
+    }
+
+    #[test]
     fn verification_reaches_the_command_line() {
         assert_eq!(
             command_line("image=a&verify=200000&tolerance=0.001").unwrap(),
@@ -188,7 +207,7 @@ mod tests {
             "kind=image",
             "kind=folder",
             "kind=table&budget=1",
-            "kind=language",
+            "kind=language&budget=0",
             "kind=inference&path=p&out=o&budget=1",
             "kind=inference&model=m&path=p&out=o&budget=1&stages=many",
             "image=a&command='",

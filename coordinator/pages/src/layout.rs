@@ -5,6 +5,7 @@ use crate::{
     assets, components,
     html::{Html, html},
     request_context::RequestContext,
+    roles,
 };
 use matrixai_protocol::money;
 
@@ -61,6 +62,14 @@ const NETWORK: [(&str, &str); 9] = [
     ("/check", "Check a receipt"),
 ];
 
+const ACCOUNT: [(&str, &str); 5] = [
+    ("/account", "Overview"),
+    ("/account/statement", "Statement"),
+    ("/account/usage", "Usage"),
+    ("/account/members", "Members"),
+    ("/account/storage", "Storage"),
+];
+
 impl Page {
     pub(crate) fn new(section: Section, title: impl Into<String>, content: Html) -> Self {
         Self { section, title: title.into(), content, refresh: RefreshMode::OnChange, cookie: None }
@@ -80,12 +89,6 @@ impl Page {
         let link = |(section, path, name): &(Section, &str, &str)| {
             components::tab(path, name, *section == self.section)
         };
-        let subnavigation = context.filter(|_| self.section == Section::Network).map(|context| {
-            let tab = |(path, name): &(&str, &str)| {
-                components::tab(path, name, context.request.path().starts_with(path))
-            };
-            components::tabs("Network", &NETWORK.iter().map(tab).collect())
-        });
         let refresh = match self.refresh {
             RefreshMode::Never => "still",
             RefreshMode::OnChange => "calm",
@@ -96,11 +99,12 @@ impl Page {
              name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{} · \
              MatrixAI</title><link rel=\"stylesheet\" href=\"{}\"><link rel=\"icon\" \
              href=\"data:,\"><script type=\"module\" src=\"{}\"></script></head><body \
-             data-cluster=\"{}\" data-signer=\"{}\"><a class=\"skip\" href=\"#content\">Skip to \
+             data-cluster=\"{}\" data-signer=\"{}\" data-membership=\"{}\" data-portal=\"{}\"><a \
+             class=\"skip\" href=\"#content\">Skip to \
              content</a><header class=\"site\"><div class=\"bar\"><a class=\"brand\" \
              href=\"/\">MatrixAI</a><nav aria-label=\"Pages\"><ul>{}</ul></nav><span id=\"live\" \
              role=\"status\"></span><div id=\"who\">{}</div></div>{}</header><main id=\"content\" \
-             data-liveness=\"{}\">{}{}</main>",
+             data-liveness=\"{}\">{}{}{}</main>",
             &[
                 &self.title,
                 &assets::url("style.css"),
@@ -111,11 +115,14 @@ impl Page {
                 } else {
                     "browser"
                 },
+                &context.map(membership_state),
+                &context.and_then(RequestContext::portal),
                 &SECTIONS.iter().map(link).collect::<Html>(),
                 &context.map(account_summary),
                 &context.map(others),
                 &refresh,
-                &subnavigation,
+                &context.filter(|_| self.section != Section::Unlisted).map(access_notice),
+                &context.map(|context| subnavigation(self.section, context)),
                 &self.content,
             ],
         )
@@ -150,16 +157,66 @@ pub(crate) fn footer(context: Option<&RequestContext>) -> String {
     .into_string()
 }
 
+fn subnavigation(section: Section, context: &RequestContext) -> Html {
+    let here = context.request.path();
+    match section {
+        Section::Network => {
+            let tab = |(path, name)| components::tab(path, name, here.starts_with(path));
+            components::tabs("Network", &NETWORK.into_iter().map(tab).collect())
+        }
+        Section::Account if context.account.is_some() => {
+            let tab = |(path, name)| components::tab(path, name, here == path);
+            components::tabs("Account", &ACCOUNT.into_iter().map(tab).collect())
+        }
+        _ => Html::default(),
+    }
+}
+
+/// Tells the wallet whether the network needs a membership claim, and what became of this request's claim.
+fn membership_state(context: &RequestContext) -> &'static str {
+    match context.is_excluded() {
+        _ if !context.status.requires_membership => "",
+        false => "accepted",
+        true if context.cookie("member").is_some() => "refused",
+        true => "missing",
+    }
+}
+
+/// Renders the notice for a visitor whose key can no longer act.
+fn access_notice(context: &RequestContext) -> Html {
+    match (&context.exclusion, &context.account) {
+        (Some(exclusion), _) => html(
+            "<p class=\"notice\">{} <a href=\"/sign-in\">Go to the sign-in page</a></p>",
+            &[&exclusion.message()],
+        ),
+        (None, Some(account)) if account.suspended => html(
+            "<p class=\"notice\">The network's administrators have suspended this account. It \
+             can stop its jobs and rentals, but cannot start anything or send money.</p>",
+            &[],
+        ),
+        _ => Html::default(),
+    }
+}
+
 fn account_summary(context: &RequestContext) -> Html {
     match &context.account {
         Some(account) => html(
-            "<span><span class=\"quiet\">Balance</span> <b>{}</b> MAI{}</span><a class=\"button \
+            "{}<span><span class=\"quiet\">Balance</span> <b>{}</b> MAI{}</span><a class=\"button \
              second\" href=\"/account\">My account</a>",
             &[
+                &account.member.as_ref().map(|member| {
+                    html(
+                        "<span class=\"member\"><b>{}</b> ({})</span>",
+                        &[&member.name, &roles::name(member)],
+                    )
+                }),
                 &money::at_least(money::units(&account.balance)),
                 &(!context.confirmed).then_some(" (not confirmed)"),
             ],
         ),
+        None if context.expects_sign_in() => {
+            html("<a class=\"button second\" href=\"/sign-in\">Sign in</a>", &[])
+        }
         None => html("<a class=\"button second\" href=\"/account\">Open an account</a>", &[]),
     }
 }

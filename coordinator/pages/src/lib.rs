@@ -13,6 +13,7 @@ mod changes;
 mod chart;
 mod components;
 mod confirm;
+mod cookies;
 mod downloads;
 mod drafts;
 mod evaluation;
@@ -24,7 +25,7 @@ mod html;
 mod inference_form;
 mod job_form;
 mod layout;
-
+mod membership;
 mod output;
 mod pages;
 mod predictions;
@@ -32,6 +33,7 @@ mod problem;
 mod records;
 mod request_context;
 mod response;
+mod roles;
 mod routes;
 mod signing;
 mod site;
@@ -48,7 +50,8 @@ pub use host::{
     JobPlan, LocalAgent, PredictedTable, PredictionRequest, PromptRequest, RequestedModel,
     ServiceChannel, TrainingRequest,
 };
+pub use membership::membership_claim;
 pub use pages::owner_controls::WORKER_REPORTS;
-pub use response::{error_response, security_middleware};
+pub use response::{error_response, security_middleware, unauthorized_response};
 pub use routes::routes;
 pub use site::Site;

@@ -1,15 +1,20 @@
 //! The context of one request: its query, the visitor's identity and the cluster's status.
 
 use crate::{
+    cookies::{cookie, cookie_name},
     form::Form,
+    html::Html,
+    membership::{self, Exclusion},
     problem::{PageError, Result},
+    roles::{self, Role},
     site::{Site, ask},
 };
-use actix_web::{HttpRequest, http::header, web::Data};
+use actix_web::{HttpRequest, web::Data};
 use matrixai_proto::{
     envelope,
     v1::{self, accounts_client::AccountsClient, cluster_client::ClusterClient},
 };
+use matrixai_protocol::access::is_portal_url;
 use prost::Message as _;
 use std::time::Duration;
 use tonic::Code;
@@ -23,6 +28,7 @@ const EXPIRY_MS: u64 = 300_000;
 /// The data that is loaded at the start of every HTTP request to the web site.
 #[derive(Debug)]
 pub(crate) struct RequestContext {
+    /// The site, which forwards the visitor's membership claim with every call.
     pub(crate) site: Data<Site>,
     pub(crate) request: HttpRequest,
     pub(crate) query: Form,
@@ -31,8 +37,10 @@ pub(crate) struct RequestContext {
     /// The visitor's public key. A key from a browser is not authenticated, and only selects which
     /// public data is shown.
     pub(crate) key: Option<Vec<u8>>,
-    /// The account that the visitor's key signs for.
+    /// The account that the visitor's key signs for. For a delegated key, this is the team's account.
     pub(crate) account: Option<v1::Account>,
+    /// The reason why the visitor is not signed in, if the network is closed or a delegated key has lapsed.
+    pub(crate) exclusion: Option<Exclusion>,
     /// Whether a quorum has confirmed that the account's data is up to date.
     pub(crate) confirmed: bool,
 }
@@ -45,6 +53,18 @@ impl RequestContext {
     pub(crate) async fn load(site: Data<Site>, request: HttpRequest) -> Result<Self> {
         let genesis = site.genesis().await?.clone();
         let status = ask!(site, ClusterClient.get_status, v1::GetStatusRequest {})?;
+        let (site, claim) = match site.agent {
+            _ if !status.requires_membership => (site, None),
+            Some(_) => (Data::new(site.as_host(&status)), None),
+            None => {
+                let claim = membership::membership_claim(&request);
+                (Data::new(site.with_membership(claim.as_deref())), claim)
+            }
+        };
+        let exclusion = match status.requires_membership {
+            true => membership::exclusion(&site).await?,
+            false => None,
+        };
         let query = Form::parse(request.query_string());
         let mut context = Self {
             site,
@@ -54,13 +74,18 @@ impl RequestContext {
             genesis,
             key: None,
             account: None,
+            exclusion,
             confirmed: false,
         };
         context.key = match &context.site.agent {
             Some(agent) => agent.signer().map(|signer| signer.public_key().to_vec()),
-            None => context.cookie("key").filter(|key| key.len() == 32),
+            None => {
+                let claim = claim.and_then(|claim| v1::Envelope::decode(claim.as_slice()).ok());
+                let key = claim.map(|claim| claim.key).or_else(|| context.cookie("key"));
+                key.filter(|key| key.len() == 32)
+            }
         };
-        if let Some(key) = context.key.clone() {
+        if let Some(key) = context.key.clone().filter(|_| context.exclusion.is_none()) {
             context.load_account(v1::GetAccountRequest { account: key }).await?;
         }
         Ok(context)
@@ -81,32 +106,56 @@ impl RequestContext {
             }
             _ => ask!(self.site, AccountsClient.get_account, request),
         };
-        self.account = optional(found)?;
+        let account = optional(found)?;
+        self.exclusion = account.as_ref().and_then(Exclusion::of_account);
+        self.account = account.filter(|_| self.exclusion.is_none());
         Ok(())
     }
 
-    /// Returns the name of one of the site's cookies. The name includes the port, because browsers
-    /// share cookies across a host's ports but store keys per port.
+    /// Returns the full name of one of the site's cookies.
     pub(crate) fn cookie_name(&self, name: &str) -> String {
-        let host = self
-            .request
-            .headers()
-            .get(header::HOST)
-            .and_then(|host| host.to_str().ok())
-            .unwrap_or_default();
-        let port = host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-        format!("{name}{}", port.map(|port| port.to_string()).unwrap_or_default())
+        cookie_name(&self.request, name)
     }
 
     /// Returns the hex-decoded value of one of the site's cookies.
     pub(crate) fn cookie(&self, name: &str) -> Option<Vec<u8>> {
-        let name = self.cookie_name(name);
-        let lines =
-            self.request.headers().get_all(header::COOKIE).filter_map(|line| line.to_str().ok());
-        let mut cookies = lines
-            .flat_map(|line| line.split(';'))
-            .filter_map(|cookie| cookie.trim().split_once('='));
-        hex::decode(cookies.find(|(of, _)| *of == name)?.1).ok()
+        cookie(&self.request, name)
+    }
+
+    /// Whether a closed network refuses to show its data to the visitor.
+    pub(crate) const fn is_excluded(&self) -> bool {
+        self.status.requires_membership && self.exclusion.is_some()
+    }
+
+    /// Returns the origin of the portal through which the browser's wallet can sign on, if there is one.
+    pub(crate) fn portal(&self) -> Option<&str> {
+        Some(self.status.portal.as_str())
+            .filter(|url| self.site.agent.is_none() && is_portal_url(url))
+    }
+
+    /// Whether a visitor without an account is asked to sign in, instead of to open an account.
+    pub(crate) const fn expects_sign_in(&self) -> bool {
+        self.exclusion.is_some() || !self.status.portal.is_empty()
+    }
+
+    /// Returns the member as which the visitor is signed in, unless the key is the account's own.
+    pub(crate) fn member(&self) -> Option<&v1::Member> {
+        self.account.as_ref()?.member.as_ref()
+    }
+
+    /// Whether the visitor's key has at least this role. A visitor who is not a member is not restricted.
+    pub(crate) fn permits(&self, role: Role) -> bool {
+        Role::of(self.member()) >= role
+    }
+
+    /// Returns `controls` if the visitor has this role, and otherwise a note that `purpose` needs it.
+    pub(crate) fn restricted(&self, role: Role, purpose: &str, controls: Html) -> Html {
+        if self.permits(role) { controls } else { role.needed_to(purpose) }
+    }
+
+    /// Whether the visitor may stop a job.
+    pub(crate) fn manages(&self, job: &v1::Job) -> bool {
+        self.is_own(&job.owner) && roles::manages(self.member(), job)
     }
 
     /// Returns a path parameter by its name in the route.
@@ -170,8 +219,8 @@ impl RequestContext {
         self.status.now_ms.saturating_add(EXPIRY_MS)
     }
 
-    /// Returns the visitor's signed claim to read a job's output. A browser signs a claim that
-    /// lasts a few minutes, and sends it as a cookie with requests for that job.
+    /// Returns the visitor's signed claim to read a job's output or an account's storage. A browser signs
+    /// a claim that lasts a few minutes, and sends it as a cookie with requests for that page.
     pub(crate) fn claim(&self, job: &[u8]) -> Option<v1::Envelope> {
         let payload = v1::ReadClaim { subject: job.to_vec(), job: Vec::new() }.encode_to_vec();
         self.seal(envelope::READ, payload)

@@ -6,7 +6,8 @@ use crate::{
     components::prose,
     html::html,
     layout::{self, Page, Section},
-    problem::PageError,
+    membership::Exclusion,
+    problem::{PageError, sentence},
     request_context::RequestContext,
     widgets::NONCE_FIELD,
 };
@@ -50,7 +51,6 @@ pub async fn security_middleware(
     };
     let headers = response.headers_mut();
     for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         // With "no-referrer", browsers would also omit the origin of this site's own forms.
         (header::REFERRER_POLICY, "same-origin"),
@@ -59,8 +59,13 @@ pub async fn security_middleware(
     ] {
         headers.insert(name, header::HeaderValue::from_static(value));
     }
-    if !headers.contains_key(header::CACHE_CONTROL) {
-        headers.insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
+    for (name, default) in [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::CACHE_CONTROL, "no-store"),
+    ] {
+        if !headers.contains_key(&name) {
+            headers.insert(name, header::HeaderValue::from_static(default));
+        }
     }
     Ok(response)
 }
@@ -68,6 +73,35 @@ pub async fn security_middleware(
 /// Builds an error response: an HTML page for a browser, or JSON for an API client.
 pub fn error_response(request: &HttpRequest, status: StatusCode, sentence: &str) -> HttpResponse {
     problem(request, None, &PageError { status, message: sentence.to_owned() })
+}
+
+/// Builds the response to a program whose request has no valid membership claim.
+pub fn unauthorized_response(reason: &str) -> HttpResponse {
+    let error = format!(
+        "{} Send a valid membership claim in the header `Authorization: Bearer HEX`.",
+        sentence(reason)
+    );
+    unauthorized(HttpResponse::Ok().json(json!({ "error": error })))
+}
+
+/// Answers a visitor whom a closed network refuses: a browser with the sign-in page, and a program with the
+/// reason.
+pub(crate) fn sign_in(context: &RequestContext, form: &Page) -> HttpResponse {
+    let reason = context.exclusion.as_ref().map_or("", Exclusion::message);
+    match context.request.path().starts_with("/api/") {
+        true => unauthorized_response(reason),
+        false if wants_json(&context.request) => {
+            unauthorized(HttpResponse::Ok().json(json!({ "error": reason })))
+        }
+        false => unauthorized(page(context, form)),
+    }
+}
+
+fn unauthorized(mut response: HttpResponse) -> HttpResponse {
+    *response.status_mut() = StatusCode::UNAUTHORIZED;
+    let challenge = header::HeaderValue::from_static("Bearer");
+    response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    response
 }
 
 /// Whether the client expects JSON instead of HTML.
@@ -118,6 +152,12 @@ pub(crate) fn page(context: &RequestContext, page: &Page) -> HttpResponse {
         1,
     );
     let mut response = HttpResponse::Ok();
+    // The wallet calls the portal during a single sign-on.
+    if let Some(portal) = context.portal() {
+        let sources = format!("connect-src 'self' {portal}");
+        let policy = CONTENT_SECURITY_POLICY.replace("connect-src 'self'", &sources);
+        response.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+    }
     if let Some(cookie) = &page.cookie {
         response.insert_header((header::SET_COOKIE, cookie.as_str()));
     }

@@ -1,7 +1,7 @@
 //! The site's routing table.
 
 use crate::{
-    changes, confirm, downloads, drafts, generation, layout::Page, pages, predictions,
+    changes, confirm, downloads, drafts, generation, layout::Page, membership, pages, predictions,
     problem::Result, request_context::RequestContext, response, signing, site::Site,
 };
 use actix_web::{
@@ -52,6 +52,7 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         get_or_head(), "/jobs/{id}/tasks/{task}/{file}" => downloads::task_file,
         get_or_head(), "/predictions/{draft}" => predictions::download,
         get_or_head(), "/api/jobs/{id}/evidence" => downloads::evidence,
+        get_or_head(), "/account/usage/csv" => pages::usage::csv,
     }
     pages! {
         "/" => pages::market::page,
@@ -64,6 +65,10 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         "/share" => pages::share::page,
         "/account" => pages::account::page,
         "/account/statement" => pages::statement::page,
+        "/account/members" => pages::members::page,
+        "/account/usage" => pages::usage::page,
+        "/account/storage" => pages::storage::page,
+        "/sign-in" => pages::sign_in::page,
         "/accounts/{id}" => pages::account::public_page,
         "/network" => pages::network::page,
         "/machines" => pages::machines::page,
@@ -98,6 +103,9 @@ async fn with_context(
     handler: impl AsyncFnOnce(&RequestContext) -> Result<HttpResponse>,
 ) -> HttpResponse {
     match RequestContext::load(site, request.clone()).await {
+        Ok(context) if context.is_excluded() && !membership::is_open_path(request.path()) => {
+            response::sign_in(&context, &pages::sign_in::form(&context))
+        }
         Ok(context) => handler(&context)
             .await
             .unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem)),

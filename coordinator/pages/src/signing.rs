@@ -37,7 +37,7 @@ pub(crate) async fn perform_action(
     let FormAction { commands, linked, next } =
         actions::build(context, context.path_param("deed"), &form).await?;
     let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
-    let payload = v1::Batch { commands, linked }.encode_to_vec();
+    let payload = v1::Batch { commands, linked, project: form.project()? }.encode_to_vec();
     let Some(local_agent) = &context.site.agent else {
         if !response::wants_json(&context.request) {
             return Err(PageError::bad_request(
@@ -50,6 +50,10 @@ pub(crate) async fn perform_action(
     };
     if context.path_param("deed") == actions::OPEN_ACCOUNT {
         local_agent.create_key().map_err(PageError::bad_request)?;
+        // A closed network must admit the new key's account first, and the next page shows its id.
+        if context.is_excluded() && context.key.is_none() {
+            return Ok(response::redirect(&context.request, &next));
+        }
     }
     // The ledger executes an envelope only once, so reusing the envelope makes a resubmitted form
     // idempotent.

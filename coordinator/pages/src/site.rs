@@ -5,12 +5,16 @@ use crate::{
     host::{Gateway, LocalAgent, ServiceChannel},
     submitted::Submitted,
 };
-use matrixai_proto::artifacts::Download;
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, jobs_client::JobsClient};
+use matrixai_proto::{
+    artifacts::Download,
+    envelope::{MEMBER, random},
+};
 use matrixai_protocol::Hash;
 use prost::Message as _;
 use std::{
     collections::VecDeque,
+    ops::Deref,
     sync::{
         Arc, Once,
         atomic::{AtomicUsize, Ordering},
@@ -18,7 +22,11 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
-use tonic::{Code, Request, Response, Status, metadata::AsciiMetadataValue};
+use tonic::{
+    Code, Request, Response, Status,
+    codegen::http::HeaderValue,
+    metadata::{AsciiMetadataValue, BinaryMetadataValue},
+};
 
 /// The time limit for one coordinator before the next is tried. It exceeds the three seconds that a
 /// machine has to return a task's output.
@@ -35,10 +43,29 @@ const READERS_MAX: usize = 4;
 /// The number of form submissions remembered for deduplication. This is more than a person submits
 /// during the time in which a form can be resubmitted.
 const FORMS_MAX: usize = 4_096;
+/// The lifetime of the membership claims that the host signs, in milliseconds. It outlasts a long download.
+const HOST_CLAIM_MS: u64 = 3_600_000;
 
-/// The web site of one cluster.
+/// The web site of one cluster, as one visitor reads it.
 #[derive(Debug)]
 pub struct Site {
+    state: Arc<SiteState>,
+    /// The claim that accompanies every call. It is marked as sensitive, so `Debug` does not print it.
+    membership: Option<HeaderValue>,
+}
+
+impl Deref for Site {
+    type Target = SiteState;
+
+    fn deref(&self) -> &SiteState {
+        &self.state
+    }
+}
+
+/// The state that all visitors share. Only the pages of `matrixai open`, which have one visitor, fill the caches
+/// of jobs' data.
+#[derive(Debug)]
+pub struct SiteState {
     pub(crate) gateway: Box<dyn Gateway>,
     pub(crate) agent: Option<Box<dyn LocalAgent>>,
     /// The index of the coordinator that answered last. Requests stay with it, so that a page never
@@ -98,7 +125,7 @@ impl Site {
     /// Creates the site. With a local agent, the server signs and must be reachable only by that
     /// user. Without one, browsers sign.
     pub fn new(gateway: Box<dyn Gateway>, agent: Option<Box<dyn LocalAgent>>) -> Self {
-        Self {
+        let state = SiteState {
             gateway,
             agent,
             nearest: AtomicUsize::new(0),
@@ -114,7 +141,32 @@ impl Site {
             ciphers: Mutex::new(RecentCache(VecDeque::new())),
             evaluators: Semaphore::new(1),
             model_runs: Arc::new(Semaphore::new(1)),
-        }
+        };
+        Self { state: Arc::new(state), membership: None }
+    }
+
+    /// Returns the site for a visitor whose encoded membership claim is forwarded with every call.
+    #[must_use]
+    pub fn with_membership(&self, claim: Option<&[u8]>) -> Self {
+        let header = |claim| {
+            let encoded = BinaryMetadataValue::from_bytes(claim);
+            let mut header = HeaderValue::from_bytes(encoded.as_encoded_bytes()).ok()?;
+            header.set_sensitive(true);
+            Some(header)
+        };
+        Self { state: Arc::clone(&self.state), membership: claim.and_then(header) }
+    }
+
+    /// Returns the site with a claim of the host's own key. On a coordinator, the data that it reads must not
+    /// reach visitors.
+    pub(crate) fn as_host(&self, status: &v1::GetStatusReply) -> Self {
+        let local = self.agent.as_ref().and_then(|agent| agent.signer());
+        let claim = local.as_deref().or(self.gateway.signer()).and_then(|signer| {
+            let (cluster, id) = (status.cluster_id.as_slice().try_into().ok()?, random().ok()?);
+            let expires_ms = status.now_ms.saturating_add(HOST_CLAIM_MS);
+            Some(signer.seal(cluster, MEMBER, id, expires_ms, Vec::new()).encode_to_vec())
+        });
+        self.with_membership(claim.as_deref())
     }
 
     /// Returns the number of browsers that are currently subscribed to change notifications.
@@ -130,8 +182,12 @@ impl Site {
 
     /// Returns the coordinators' channels, starting with the one that answered last.
     pub(crate) fn channels(&self) -> Vec<(usize, ServiceChannel)> {
+        let forwarding = |channel: ServiceChannel| match &self.membership {
+            Some(claim) => channel.with_membership(claim.clone()),
+            None => channel,
+        };
         let mut channels: Vec<(usize, ServiceChannel)> =
-            self.gateway.channels().into_iter().enumerate().collect();
+            self.gateway.channels().into_iter().map(forwarding).enumerate().collect();
         let nearest = self.nearest.load(Ordering::Relaxed).checked_rem(channels.len()).unwrap_or(0);
         channels.rotate_left(nearest);
         channels

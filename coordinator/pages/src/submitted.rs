@@ -73,6 +73,7 @@ impl Submitted {
             ("requirements", self.requirements.clone()),
             ("keep", self.outputs.join(", ")),
             ("name", job.name.clone()),
+            ("project", job.project.clone()),
             ("trust", self.trust.clone()),
             ("tasks", unless(array.tasks, 1)),
             ("cores", unless(array.cores.into(), 1)),

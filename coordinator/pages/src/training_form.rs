@@ -22,7 +22,7 @@ pub(crate) fn request(
     is_table: bool,
 ) -> Result<TrainingRequest> {
     let text = |name| Some(form.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
-    let budget = form.amount("budget")?;
+    let budget = if form.text("budget").is_empty() { 0 } else { form.amount("budget")? };
     let query = Some(machine_query(form)?).filter(|query| !query.is_empty());
     let model = if is_table {
         let missing = || {
@@ -62,14 +62,15 @@ pub(crate) fn arguments(request: TrainingRequest) -> Vec<String> {
         ("model", base),
         ("steps", steps.map(|steps| steps.to_string())),
         ("machines", request.machines.map(|machines| machines.to_string())),
-        ("total", Some(money::exact(request.budget))),
+        ("total", (request.budget > 0).then(|| money::exact(request.budget))),
         ("where", request.query),
         ("verifiers", request.verifiers),
         ("trust", Some(request.trust.join(",")).filter(|owners| !owners.is_empty())),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
-    std::iter::once("train".to_owned()).chain(options).collect()
+    let own_machines = (request.budget == 0).then(|| "--own-machines".to_owned());
+    std::iter::once("train".to_owned()).chain(options).chain(own_machines).collect()
 }
 
 #[cfg(test)]

@@ -116,6 +116,18 @@ pub(crate) fn moment(ms: u64) -> String {
     if ms == 0 { "–".to_owned() } else { calendar::format_utc(ms) }
 }
 
+/// Formats a number briefly enough for a chart's axis, such as `0.25`, `12.3k` or `4e-5`.
+pub(crate) fn compact(value: f64) -> String {
+    match value.abs() {
+        0.0 => "0".to_owned(),
+        ..0.001 => format!("{value:.0e}"),
+        size => {
+            let sign = if value < 0.0 { "-" } else { "" };
+            format!("{sign}{}", scaled(size, 1000.0, &["", "k", "M", "G", "T"]).replace(' ', ""))
+        }
+    }
+}
+
 /// Abbreviates a hexadecimal id or hash to its first ten digits.
 pub(crate) fn short(hex: &str) -> &str {
     hex.get(..10).unwrap_or(hex)
@@ -139,7 +151,7 @@ fn scaled(value: f64, base: f64, prefixes: &[&str]) -> String {
 }
 
 /// Formats a number with three significant digits, without an exponent or trailing zeros.
-fn digits(value: f64) -> String {
+pub(crate) fn digits(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();
     }
@@ -188,6 +200,9 @@ mod tests {
             (ago(0, 59_999), "just now"),
             (ago(0, 7_500_000), "2 h ago"),
             (bandwidth(117_500_000), "940 Mbit/s"),
+            (compact(-12_345.0), "-12.3k"),
+            (compact(0.000_04), "4e-5"),
+            (compact(0.005), "0.005"),
         ] {
             assert_eq!(shown, wanted);
         }

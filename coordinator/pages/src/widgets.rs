@@ -93,9 +93,23 @@ pub(crate) fn textarea(label: &str, (name, value): (&str, &str), rows: u32) -> H
     )
 }
 
+/// Renders the input for a project. Without an `earlier` value, it starts with the project of `matrixai open`.
+pub(crate) fn project(context: &RequestContext, earlier: Option<&str>) -> Html {
+    let default = context.site.agent.as_deref().map_or("", |agent| agent.default_project());
+    let label = "Project for usage reports (public, optional)";
+    input(label, ("project", earlier.unwrap_or(default)), "maxlength=\"64\"")
+}
+
 /// Renders a required input for an amount of MAI.
 pub(crate) fn amount(label: &str, field: (&str, &str)) -> Html {
     input(label, field, "inputmode=\"decimal\" size=\"8\" required")
+}
+
+/// Renders the input for the spending limit of a training or of an inference batch.
+pub(crate) fn model_budget(default: &str) -> Html {
+    let label =
+        "Spending limit in MAI (leave empty to use your own and borrowed machines for free)";
+    input(label, ("budget", default), "inputmode=\"decimal\"")
 }
 
 /// Renders a drop-down list of values and their labels.
@@ -135,10 +149,16 @@ pub(crate) fn command(line: &str) -> Html {
     )
 }
 
-/// Renders a link for a visitor without an account, which opens one and then returns to this page.
+/// Renders a link for a visitor without an account, which signs in or opens one, and then returns to this page.
 pub(crate) fn sign_up_prompt(context: &RequestContext, purpose: &str) -> Html {
     let here = context.request.uri().path_and_query().map_or("/", |target| target.as_str());
     let here = if here.contains("token=") { context.request.path() } else { here };
+    if context.expects_sign_in() {
+        return html(
+            "<p><a class=\"button\" href=\"/sign-in?next={}\">Sign in to {}</a></p>",
+            &[&crate::form::percent_encode(here), &purpose],
+        );
+    }
     html(
         "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p><p \
          class=\"quiet small\">It takes a minute and needs no name or email address.{}</p>",

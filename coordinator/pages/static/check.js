@@ -16,10 +16,11 @@ async function evidenceOf(job) {
 export async function show(form) {
   const container = document.getElementById("findings");
   container.replaceChildren();
-  const { cluster, findings } = await audit(form.querySelector("textarea").value, evidenceOf);
+  const { cluster, inHouse, findings } = await audit(form.querySelector("textarea").value, evidenceOf);
   const count = (verdict) => findings.filter((finding) => finding.verdict === verdict).length;
   let verdict = "The receipt is valid.";
   if (count("fails")) verdict = "Do not trust this receipt: at least one check failed.";
+  else if (inHouse) verdict = "Nothing wrong was found. The training ran on the organisation's own machines, so nobody independent has checked it.";
   else if (count("unchecked")) verdict = "Nothing wrong was found, but not everything could be checked.";
   const row = ({ what, verdict, detail }) =>
     element("li", {}, element("span", { className: `badge ${MEANINGS[verdict]}` }, LABELS[verdict]), ` ${what}`, element("div", { className: "quiet small" }, detail));

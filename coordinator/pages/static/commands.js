@@ -20,6 +20,9 @@ export function units(text) {
 const DEPOSIT = "If the network requires a deposit, it is locked now, and you lose it if the machine reports a wrong result.";
 const time = (seconds) => (seconds % 3600n ? `${Math.ceil(Number(seconds) / 60)} min` : `${seconds / 3600n} h`);
 
+/** Decodes a name. Control and formatting characters are replaced, because they could reorder the sentence around it. */
+const label = (bytes) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes).replace(/[\p{Cc}\p{Cf}]/gu, "\ufffd");
+
 /** The description and maximum cost of each command, by its field number in ledger.proto. `harmless` commands are signed without confirmation. */
 const COMMANDS = {
   1: () => ({ words: "Open an account for this key.", harmless: true }),
@@ -41,6 +44,9 @@ const COMMANDS = {
   62: (of) => ({ words: `Have all earnings of your machines paid to ${of.id(1) ? `account ${of.id(1)}` : "this account"}.` }),
   64: (of) => ({ words: `Extend a rental by ${time(of.number(2))} (agreement ${of.id(1).slice(0, 10)}).`, cost: of.money(3) }),
   92: (of) => ({ words: of.number(2) ? "Pause sharing a machine." : "Resume sharing a machine.", harmless: true }),
+  211: (of) => ({
+    words: `Revoke the member “${of.text(1)}”${of.number(2) ? "" : ", and all members that it has added"}. Their keys can never be used again. Their jobs and rentals continue until you stop them.`,
+  }),
 };
 
 /**
@@ -54,7 +60,8 @@ export function describe(payload) {
     if (values.length > 1) throw refusal;
     return values[0];
   };
-  const all = (fields(payload).get(1) ?? []).map((command) => {
+  const batch = fields(payload);
+  const all = (batch.get(1) ?? []).map((command) => {
     const [number, bodies] = only([...fields(command)]) ?? [];
     if (!COMMANDS[number]) throw refusal;
     const body = fields(only(bodies));
@@ -64,8 +71,10 @@ export function describe(payload) {
       if (!/^\d+$/.test(digits)) throw refusal;
       return BigInt(digits);
     };
-    return COMMANDS[number]({ money, id: (field) => hex(value(field) ?? []), number: (field) => value(field) ?? 0n });
+    return COMMANDS[number]({ money, text: (field) => label(value(field)), id: (field) => hex(value(field) ?? []), number: (field) => value(field) ?? 0n });
   });
   if (all.length === 0) throw refusal;
+  const project = label(only(batch.get(3) ?? []));
+  if (project) all.push({ words: `Usage reports list this under the project “${project}”.`, harmless: true });
   return { sentences: all.map(({ words }) => words), cost: all.reduce((sum, { cost = 0n }) => sum + cost, 0n), harmless: all.every(({ harmless }) => harmless) };
 }

@@ -1,7 +1,8 @@
 // Handlers for the wallet's forms, selected by `data-wallet`: creating a key, importing one,
-// recovering an account, setting the limit and signing out.
+// single sign-on, recovering an account, setting the limit and signing out.
 
 import { element, save } from "./forms.js";
+import { renew } from "./membership.js";
 import * as vault from "./vault.js";
 import { act, ask, setLimit } from "./wallet.js";
 import { hex, join, sha256, unhex, utf8 } from "./wire.js";
@@ -41,13 +42,18 @@ export async function make(form) {
   const files = [keyFile(seed, account), { seed: spare, name: `matrixai-recovery-${account}.key`, label: "Save my recovery file", why }];
   if (!(await saved(files, password))) return;
   await vault.keep(keys);
+  // A closed network must admit the account first, and the sign-in page now shows its id.
+  if (document.body.dataset.membership) return form.dataset.next;
   return act("/do/open-account", { recovery: hex(recovery.key), next: form.dataset.next });
 }
 
 export async function restore(form) {
   await vault.keep(await vault.pair(await seedOf(form)));
+  await renew();
   return form.dataset.next;
 }
+
+export const signOn = async (form) => (await import("./sign-on.js")).run(form);
 
 export async function recover(form) {
   const [account] = /[0-9a-f]{40}/.exec(field(form, "account").value.toLowerCase()) ?? [];

@@ -23,7 +23,7 @@ const ascending = (a, b) => a - b;
  * Verifies a receipt against the record that the coordinators sign. Without evidence, only its internal consistency is checked.
  * @param {string} text The JSON of `matrixai job result JOB --output json`.
  * @param {(job: string) => Promise<Evidence>} evidenceOf
- * @returns {Promise<{cluster: string | null, job: string, findings: (Outcome & {what: string})[]}>}
+ * @returns {Promise<{cluster: string | null, job: string, inHouse: boolean, findings: (Outcome & {what: string})[]}>}
  * @throws {Error} If the text is not the receipt of a finished training job.
  */
 export async function audit(text, evidenceOf) {
@@ -35,6 +35,7 @@ export async function audit(text, evidenceOf) {
     missing = unchecked(error.message);
   }
   const unproven = receipt.proof.verdict === "accepted" ? null : unchecked("The training job has no accepted proof.");
+  const inHouse = isInHouse(receipt);
   const checks = [
     ["The cluster id is the hash of the cluster's genesis.", missing, identity],
     ["A majority of the cluster's original coordinators signed the same record.", missing, () => proof.signed],
@@ -44,7 +45,7 @@ export async function audit(text, evidenceOf) {
     ["The checkpoints form an unbroken hash chain that ends in this model.", missing ?? unproven, chain],
     ["Each machine's share matches the work that the chain credits to it.", missing ?? unproven, shares],
     ["The replayed segments are those that the cluster's random beacon selected.", missing ?? unproven, challenge],
-    ["Machines of other owners replayed those segments and got the same result.", null, replays],
+    [`${inHouse ? "The organisation's own machines" : "Machines of other owners"} replayed those segments and got the same result.`, null, replays],
   ];
   const findings = [];
   for (const [what, obstacle, check] of checks) {
@@ -54,8 +55,11 @@ export async function audit(text, evidenceOf) {
       findings.push({ what, ...fails("Something that this check needs is missing or malformed.") });
     }
   }
-  return { cluster: proof ? hex(proof.cluster) : null, job: receipt.job, findings };
+  return { cluster: proof ? hex(proof.cluster) : null, job: receipt.job, inHouse, findings };
 }
+
+/** Whether a training ran on its organisation's own machines. Every other training reserves money for its machines. */
+const isInHouse = ({ in_house: isMarked, state, escrow }) => isMarked === true || (state === "settled" && /^0(\.0*)?$/.test(escrow.held));
 
 function parse(text) {
   const advice = "Paste the complete output of `matrixai job result JOB --output json`, or a receipt.json.";
@@ -162,7 +166,7 @@ function receiptOf(job, knowsOrderedLength) {
   const steps = (rounds) => Math.min(rounds * spec.number(15), spec.has(22) ? spec.part(21).part(5).number(4) : 2 ** 32 - 1);
   return {
     ...pick(job.hex, { id: 1, job: 1, owner: 2, beacon: 18, model: 19 }),
-    ...pick(job.text, { name: 3, state: 4, reason: 5, closed: 23, fault: 24 }),
+    ...pick(job.text, { name: 3, state: 4, reason: 5, closed: 23, fault: 24, member: 45, project: 46 }),
     ...pick(job.number, { submitted_ms: 6, matched_ms: 7, closed_ms: 8, rounds_done: 11, rounds: 11, tasks_done: 12 }),
     ...pick(spec.number, { virtual_workers: 13, steps_per_round: 15, target_e6: 18 }),
     ...pick(losses, { losses: 2, held_back_losses: 3 }),
@@ -173,6 +177,7 @@ function receiptOf(job, knowsOrderedLength) {
     steps_wanted: steps(roundsWanted),
     steps_done: steps(spec.number(14)),
     ended_early: job.number(43) > 0,
+    in_house: job.number(47) === 1,
     steps: job.has(28) ? pick(job.part(28).number, { verified_rounds: 1, aggregator: 2, rollbacks: 3, tokens: 4, checked_tokens: 5 }) : null,
     base_model: spec.part(21).part(2).part(1).text(1) || null,
     method: spec.part(21).has(3) ? "lora" : "full",
@@ -348,10 +353,12 @@ async function challenge({ job, proof }, { cluster, record }) {
   return found.join() === drawn.join() ? holds(`${summary}.`) : fails(`${summary}, but the receipt names others.`);
 }
 
-function replays({ proof, shares }) {
+function replays(receipt) {
+  const { proof, shares } = receipt;
   if (proof.verdict === "rejected") return fails("The cluster itself rejected the proof.");
   if (proof.verdict !== "accepted") return unchecked("The training job ended before its proof was accepted or rejected.");
   if (!proof.replayed.length) return fails("No segment was replayed.");
+  if (isInHouse(receipt)) return inHouseReplays(proof.replayed);
   const owners = new Map(shares.map((share) => [share.machine, share.account]));
   for (const { segment, prover, verifier, state } of proof.replayed) {
     if (!owners.has(prover) || !owners.has(verifier)) return fails(`Segment ${segment} names a machine without a share.`);
@@ -361,4 +368,15 @@ function replays({ proof, shares }) {
     if (state !== "equal" && state !== "unopened") return fails(`Replaying segment ${segment} did not give the same result.`);
   }
   return holds("This check relies on those machines' reports. `matrixai proof verify` replays the segments on your own machine.");
+}
+
+/** The machines of one organisation are not independent, so their agreement never passes this check. */
+function inHouseReplays(replayed) {
+  const done = replayed.filter(({ state }) => state !== "unchecked");
+  for (const { segment, prover, verifier, state } of done) {
+    if (prover === verifier) return fails(`Segment ${segment} was computed and checked by the same machine.`);
+    if (state !== "equal" && state !== "unopened") return fails(`Replaying segment ${segment} did not give the same result.`);
+  }
+  const checked = done.length ? `They checked ${done.length} of ${replayed.length} sampled segments, but are not independent.` : "No second machine checked any segment.";
+  return unchecked(`${checked} \`matrixai proof verify\` replays the segments on your own machine.`);
 }

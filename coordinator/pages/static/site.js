@@ -59,7 +59,7 @@ function morph(old, fresh) {
   if (follows) old.scrollTop = old.scrollHeight;
 }
 
-/** Asks the wallet to sign a read claim for the private job that the page shows. */
+/** Asks the wallet to sign a read claim for the private job or storage that the page shows. */
 async function claim() {
   const job = document.getElementById("actions")?.dataset.reads;
   if (job && signer === "browser") await (await import("./wallet.js")).claim(job).catch(() => {});
@@ -71,6 +71,8 @@ async function refresh() {
     await claim();
     const headers = { accept: "text/html", "if-none-match": tag };
     const response = await fetch(location.href, { headers, cache: "no-store", signal: AbortSignal.timeout(SILENT_MS) });
+    // A closed network has refused the claim. The sign-in page renews it, or says why it cannot.
+    if (response.status === 401) return location.reload();
     if (response.status >= 500) behind = true;
     if (response.status !== 200 && response.status !== 404) return;
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
@@ -168,7 +170,10 @@ document.addEventListener("click", async ({ target }) => {
   }
 });
 
-if (cluster && signer === "browser" && localStorage.getItem(`key ${cluster}`)) import("./wallet.js").then((wallet) => wallet.resume());
+const signOn = query.has("sign_on_code") && document.querySelector("form[data-wallet=signOn]");
+// Resuming could reload the page, which would interrupt the sign-on.
+if (signOn) import("./forms.js").then((forms) => forms.send(signOn));
+else if (cluster && signer === "browser" && localStorage.getItem(`key ${cluster}`)) import("./wallet.js").then((wallet) => wallet.resume());
 if (cluster && liveness() !== "still") {
   tabs.onmessage = ({ data }) => onMessage(data);
   for (const name of ["pointerdown", "keydown"]) document.addEventListener(name, () => (lastActivity = now()));

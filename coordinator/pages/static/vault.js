@@ -2,7 +2,7 @@
 // keys in this browser.
 
 import { publicKey } from "./ed25519.js";
-import { hex, join, unhex, utf8 } from "./wire.js";
+import { envelope, hex, join, signedBytes, unhex, utf8 } from "./wire.js";
 
 const FORM = "matrixai-key-1";
 const ITERATIONS = 600_000; // OWASP's recommendation for PBKDF2-HMAC-SHA256.
@@ -29,6 +29,15 @@ export async function pair(seed) {
 }
 
 export const sign = async ({ secret }, bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", secret, bytes));
+
+/** Signs a payload, and returns the encoded envelope. */
+export async function seal(keys, method, payload, expiresMs) {
+  const parts = { cluster: unhex(cluster), key: keys.key, method, commandId: random(16), expiresMs, payload };
+  return envelope(parts, await sign(keys, signedBytes(parts)));
+}
+
+/** Returns the ledger's time in ms. Envelopes expire by that clock, and not by the browser's. */
+export const ledgerTime = async () => (await (await fetch("/api/status")).json()).now_ms;
 
 async function cipher(password, salt, iterations) {
   const material = await crypto.subtle.importKey("raw", utf8(password.normalize("NFC")), "PBKDF2", false, ["deriveKey"]);
@@ -77,11 +86,21 @@ export function cookie(name, value, path, seconds) {
   document.cookie = `${name}${location.port}=${value}; Path=${path}; Max-Age=${seconds}; SameSite=${path === "/" ? "Lax" : "Strict"}${secure}`;
 }
 
+/** Returns the value of one of the site's cookies, or an empty string. */
+export function readCookie(name) {
+  const start = `${name}${location.port}=`;
+  return document.cookie.split("; ").find((one) => one.startsWith(start))?.slice(start.length) ?? "";
+}
+
 /** Tells the server which account's pages to show. The public key grants no rights. */
 export const introduce = (key) => cookie("key", key, "/", 400 * 86_400);
 
 /** Returns the key that this browser holds for the cluster, if any. */
 export const own = () => stored("readonly", (keys) => keys.get(cluster));
+
+/** Returns the key of the last single sign-on to a team's account, if any. */
+export const ofTeam = (account) => stored("readonly", (keys) => keys.get(`${cluster} ${account}`));
+export const keepForTeam = (account, keys) => stored("readwrite", (store) => store.put(keys, `${cluster} ${account}`));
 
 export async function keep(keys) {
   await stored("readwrite", (store) => store.put(keys, cluster));
@@ -90,8 +109,10 @@ export async function keep(keys) {
   navigator.storage?.persist?.();
 }
 
+/** Deletes all of the browser's keys for the cluster, including those of other teams. */
 export async function forget() {
-  await stored("readwrite", (store) => store.delete(cluster));
+  await stored("readwrite", (store) => store.delete(IDBKeyRange.bound(cluster, `${cluster}~`)));
   localStorage.removeItem(`key ${cluster}`);
   cookie("key", "", "/", 0);
+  cookie("member", "", "/", 0);
 }

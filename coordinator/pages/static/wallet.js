@@ -3,8 +3,9 @@
 
 import { describe, mai, units } from "./commands.js";
 import { element, post } from "./forms.js";
+import * as membership from "./membership.js";
 import * as vault from "./vault.js";
-import { envelope, hex, message, signedBytes, unhex } from "./wire.js";
+import { hex, message, unhex } from "./wire.js";
 
 const DAY_MS = 86_400_000;
 const DEFAULT_LIMIT = "100";
@@ -19,11 +20,6 @@ const note = (name, value) => localStorage.setItem(`${name} ${cluster}`, JSON.st
 /** Returns the maximum spending that this browser signs for in 24 hours, in MAI. */
 export const limit = () => recall("limit", DEFAULT_LIMIT);
 export const setLimit = (text) => note("limit", mai(units(text)));
-
-async function seal(keys, method, payload, expiresMs) {
-  const parts = { cluster: unhex(cluster), key: keys.key, method, commandId: vault.random(16), expiresMs, payload };
-  return envelope(parts, await vault.sign(keys, signedBytes(parts)));
-}
 
 /** Shows a dialog, and resolves with whether its confirmation button was pressed. */
 export function ask(title, content, button) {
@@ -50,6 +46,7 @@ export async function act(action, form, signing) {
     await vault.forget();
     throw new Error("This browser no longer has your key. Reload the page and import your key file under My account.");
   }
+  await membership.renew();
   const draft = await (await post(action, new URLSearchParams(form))).json();
   const { sentences, cost, harmless } = describe(unhex(draft.payload));
   const spent = recall("spent", []).filter(({ at }) => Date.now() - at < DAY_MS);
@@ -58,7 +55,7 @@ export async function act(action, form, signing) {
   }
   const words = [...sentences, ...(cost ? [`This costs at most ${mai(cost)} MAI.`] : [])].map((sentence) => element("p", {}, sentence));
   if (!harmless && !(await ask("Sign this with your key?", words, element("button", { className: "first" }, "Sign")))) return;
-  const bytes = hex(await seal(keys, "commands", unhex(draft.payload), draft.expires_ms));
+  const bytes = hex(await vault.seal(keys, "commands", unhex(draft.payload), draft.expires_ms));
   const signed = { identity, bytes, words: sentences.join(" "), next: draft.next, at: Date.now(), open: true };
   // Store the envelope first. If the response is lost, the same envelope is resubmitted, and the
   // ledger executes it only once.
@@ -93,6 +90,7 @@ export async function resume() {
   const known = document.cookie.includes(key);
   vault.introduce(key);
   if (!known && document.cookie.includes(key)) return location.reload();
+  await membership.maintain().catch(() => {}); // The page reports a lost connection itself.
   for (const signed of recall("sent", []).filter(({ open }) => open)) {
     const outcome = await send(signed).then(() => "The action succeeded.", (error) => error.message);
     const notice = `You signed this earlier, but no response arrived: ${signed.words} ${outcome}`;
@@ -104,11 +102,11 @@ export async function resume() {
 
 let claimed = -Infinity;
 
-/** Signs a claim to read one private job's output. The claim is sent as a cookie with that job's page and downloads. */
+/** Signs a claim to read one private job's output, or an account's storage. It is sent as a cookie with this page and its downloads. */
 export async function claim(job) {
   if (performance.now() - claimed < CLAIM_MS / 4) return;
-  const [keys, status] = await Promise.all([vault.own(), fetch("/api/status").then((answer) => answer.json())]);
-  const bytes = hex(await seal(keys, "read", message(unhex(job)), status.now_ms + CLAIM_MS));
+  const [keys, nowMs] = await Promise.all([vault.own(), vault.ledgerTime()]);
+  const bytes = hex(await vault.seal(keys, "read", message(unhex(job)), nowMs + CLAIM_MS));
   for (const path of new Set([`/jobs/${job}`, location.pathname])) vault.cookie("claim", bytes, path, CLAIM_MS / 1000);
   claimed = performance.now();
 }

@@ -181,6 +181,10 @@ pub extern "C" fn owner() -> *const u8 {
                 Some(Signer::Account(account)) => Owner::Account(account.0),
                 Some(Signer::Machine(machine, _)) => Owner::Machine(machine.0),
                 Some(Signer::Node(node)) => Owner::Node(node.0),
+                #[allow(unreachable_patterns, reason = "earlier releases have no delegated keys")]
+                Some(_) => state
+                    .account_of_key(&key)
+                    .map_or(Owner::Nobody, |account| Owner::Account(account.0)),
                 None => state
                     .account_of_key(&key)
                     .map_or(Owner::Nobody, |account| Owner::Retired(account.0)),

@@ -338,7 +338,8 @@ impl SessionActor {
         let bytes_per_s = (bytes as f64 / took.as_secs_f64()) as u64;
         let measured = MeasureNetwork { machine: self.machine.0.to_vec(), bytes_per_s };
         let command = Command { kind: Some(command::Kind::MeasureNetwork(measured)) };
-        let payload = Batch { commands: vec![command], linked: false }.encode_to_vec();
+        let payload = Batch { commands: vec![command], linked: false, project: String::new() }
+            .encode_to_vec();
         let expires_ms = self.shared.ledger_ms(&state).saturating_add(MEASUREMENT_TTL_MS);
         let envelope = self.shared.node_signer().seal(
             *state.cluster_id(),

@@ -1,13 +1,10 @@
-//! Reports to the ledger how much this coordinator stores for each account, while storage has a price.
+//! Reports to the ledger how much this coordinator stores for each account, for its bills and its usage reports.
 
 use super::blocking;
 use crate::{findings, shared::Shared};
 use matrixai_proto::v1::{ReportStorage, StorageReading, command::Kind};
 use matrixai_state::{State, ids::NodeId};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The maximum number of measurements in one report. The next report has the rest.
 const READINGS_MAX: usize = 512;
@@ -18,9 +15,8 @@ pub(super) async fn report(shared: &Shared, state: &State) {
     if !shared.has_caught_up() || state.voters().all(|voter| voter.id != node) {
         return;
     }
-    let (quota, is_priced) =
-        (Arc::clone(&shared.artifacts().quota), !state.storage_price().is_zero());
-    let usages = blocking(move || if is_priced { quota.usages() } else { Ok(BTreeMap::new()) });
+    let quota = Arc::clone(&shared.artifacts().quota);
+    let usages = blocking(move || quota.usages());
     let usages = match usages.await {
         Ok(usages) => usages,
         Err(error) => return tracing::warn!(%error, "could not read the accounts' use of storage"),

@@ -4,6 +4,7 @@
 use super::{ArtifactError, ArtifactStore, audiences::Audience, disk::DiskError, evidence::Space};
 use super::{objects::Claims, quota::Holder};
 use futures::StreamExt as _;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     artifacts::{self as client, Download, DownloadError},
     v1::{self, StatRequest, StoreRequest, peer_client::PeerClient},
@@ -12,7 +13,7 @@ use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{fmt, time::Duration};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Status, transport::Channel};
+use tonic::{Code, Request, Status};
 
 /// The metadata key that asks a peer to answer from its local store only. Without it, two
 /// coordinators that lack the same artifact would ask each other indefinitely.
@@ -34,7 +35,7 @@ pub(crate) struct PeerLink {
     /// The peer's node id.
     pub(crate) id: u64,
     /// A channel that connects on first use and reconnects after a failure.
-    pub(crate) channel: Channel,
+    pub(crate) channel: MemberChannel,
 }
 
 /// The cluster membership, as the artifact store needs it.

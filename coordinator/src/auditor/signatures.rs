@@ -102,7 +102,12 @@ fn check_envelope(
     let batch: Batch = decode_strict(&wire.payload).map_err(|error| malformed(&at, &error))?;
     for command in batch.commands {
         match command.kind {
-            Some(Kind::EnrolMachine(_) | Kind::RotateKey(_) | Kind::RecoverAccount(_)) => {
+            Some(
+                Kind::EnrolMachine(_)
+                | Kind::RotateKey(_)
+                | Kind::RecoverAccount(_)
+                | Kind::GrantAccess(_),
+            ) => {
                 checked.key_registrations.push((at.clone(), wire.clone(), command));
             }
             Some(Kind::AttestRoot(attestation)) => checked.attestations.push((at.key, attestation)),

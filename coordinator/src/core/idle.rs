@@ -33,7 +33,7 @@ impl IdleTracker {
     /// Records an applied entry. Only accounts' commands count as activity; those of coordinators
     /// and machines matter only through what the state then needs.
     pub(super) fn applied(&mut self, state: &State, entry: &Applied) {
-        let by_account = |key| matches!(state.key_role(key), Some(Signer::Account(_)));
+        let by_account = |key| state.key_role(key).and_then(Signer::member).is_some();
         if self.idle_rounds > 0 && entry.results.iter().any(|result| by_account(&result.key)) {
             self.wake();
         }

@@ -109,7 +109,7 @@ impl OwnCommands {
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&self.boot);
         command_id[8..].copy_from_slice(&self.sequence.to_le_bytes());
-        let payload = Batch { commands, linked: false }.encode_to_vec();
+        let payload = Batch { commands, linked: false, project: String::new() }.encode_to_vec();
         self.signer.seal(
             self.cluster_id,
             COMMANDS,

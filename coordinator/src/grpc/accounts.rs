@@ -3,15 +3,20 @@
 use super::convert;
 use crate::{history::HistoryError, shared::Shared};
 use matrixai_proto::v1::{
-    Account, GetAccountRequest, GetEconomyReply, GetEconomyRequest, GetStatementReply,
+    self, Account, GetAccountRequest, GetEconomyReply, GetEconomyRequest, GetStatementReply,
     GetStatementRequest, ListAccountsReply, ListAccountsRequest, ListHoldsReply, ListHoldsRequest,
-    ListLoansReply, ListLoansRequest, accounts_server::Accounts,
+    ListLoansReply, ListLoansRequest, Loan, accounts_server::Accounts,
 };
+use matrixai_protocol::calendar::day_of;
 use matrixai_state::{
     Signer, State,
+    access::{KeyStatus, MemberRow},
     ids::{AccountId, HoldId, Key},
 };
 use tonic::{Request, Response, Status};
+
+/// The most loans in one reply that an account could accept.
+const OFFERED_MAX: usize = 1_000;
 
 /// The implementation of the `Accounts` gRPC service.
 #[derive(Debug)]
@@ -26,9 +31,21 @@ impl Accounts for AccountsService {
         request: Request<GetAccountRequest>,
     ) -> Result<Response<Account>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let id = account_id(&state, &request.into_inner().account)?;
+        let named = request.into_inner().account;
+        let id = account_id(&state, &named)?;
         let row = state.account(id).ok_or_else(|| convert::unknown("account", &id))?;
-        Ok(Response::new(convert::account(&state, row)))
+        let (status, member) =
+            match Key::try_from(named).ok().and_then(|key| state.delegated_key(&key)) {
+                None => ("", None),
+                Some(KeyStatus::Valid(member)) => ("valid", Some(member)),
+                Some(KeyStatus::Expired(member)) => ("expired", Some(member)),
+                Some(KeyStatus::Revoked) => ("revoked", None),
+            };
+        Ok(Response::new(Account {
+            key_status: status.to_owned(),
+            member: member.map(|member| self::member(&state, member)),
+            ..convert::account(&state, row)
+        }))
     }
 
     async fn list_accounts(
@@ -111,7 +128,12 @@ impl Accounts for AccountsService {
             .borrowed_by(id)
             .map(|(owner, row)| convert::loan(&state, owner, id, row))
             .collect();
-        Ok(Response::new(ListLoansReply { lent, borrowed }))
+        let offered = state.loans_offered_to(id).take(OFFERED_MAX);
+        let offered = offered.map(|(owner, row)| convert::loan(&state, owner, id, row)).collect();
+        let lent_to_all = state
+            .loan_to_all(id)
+            .map(|row| Loan { user: Vec::new(), ..convert::loan(&state, id, id, row) });
+        Ok(Response::new(ListLoansReply { lent, borrowed, lent_to_all, offered }))
     }
 
     async fn get_economy(
@@ -123,7 +145,7 @@ impl Accounts for AccountsService {
     }
 }
 
-/// Resolves an account that a request identifies by its id or by its current key.
+/// Resolves an account that a request identifies by its id, by its current key or by a delegated key.
 pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Status> {
     let Ok(key) = Key::try_from(bytes) else {
         return match bytes.try_into() {
@@ -135,8 +157,40 @@ pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Statu
     };
     match state.key_role(&key) {
         Some(Signer::Account(id)) => Ok(id),
-        Some(Signer::Machine(..) | Signer::Node(_)) | None => {
-            Err(Status::not_found("no account has this key"))
-        }
+        Some(Signer::Machine(..) | Signer::Delegate(..) | Signer::Node(_)) | None => state
+            .delegated_key(&key)
+            .and_then(|_| state.account_of_key(&key))
+            .ok_or_else(|| Status::not_found("no account has this key")),
+    }
+}
+
+pub(super) fn known_account(state: &State, named: &[u8]) -> Result<AccountId, Status> {
+    let id = account_id(state, named)?;
+    state.account(id).map(|row| row.id).ok_or_else(|| convert::unknown("account", &id))
+}
+
+/// Converts a member to its protobuf form.
+pub(super) fn member(state: &State, row: &MemberRow) -> v1::Member {
+    let keys = row.keys.iter().map(|of| v1::DelegatedKey {
+        key: of.key.into(),
+        possession: of.possession.clone(),
+        expires_ms: if of.expires_ms == u64::MAX { 0 } else { of.expires_ms },
+    });
+    let terms = &row.terms;
+    v1::Member {
+        name: row.name.clone(),
+        terms: Some(v1::MemberTerms {
+            role: terms.role.as_str().to_owned(),
+            daily_budget: terms.daily_budget.to_string(),
+            sellers: terms.sellers.iter().map(|id| id.0.into()).collect(),
+            cores_max: terms.cores_max,
+            gpus_max: terms.gpus_max,
+            weight: terms.weight,
+        }),
+        keys: keys.collect(),
+        sponsor: state.member(row.sponsor).map(|of| of.name.clone()).unwrap_or_default(),
+        created_ms: row.created_ms,
+        spent_today: row.spent_on(day_of(state.now_ms())).to_string(),
+        available_today: state.available_today(row.number).to_string(),
     }
 }

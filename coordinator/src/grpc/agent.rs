@@ -92,7 +92,7 @@ impl AgentService {
             .map_err(|_| Status::unauthenticated("the claim's key must be 32 bytes long"))?;
         match state.key_role(&key) {
             Some(Signer::Machine(machine, _)) => Ok((machine, claimed.holding)),
-            Some(Signer::Account(_) | Signer::Node(_)) => {
+            Some(Signer::Account(_) | Signer::Delegate(..) | Signer::Node(_)) => {
                 Err(Status::permission_denied("forbidden: only machine keys can open sessions"))
             }
             None => {

@@ -27,6 +27,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::storage;
 use matrixai_protocol::{Hash, array::Vault};
+use matrixai_state::access::{MemberRole, OWN_KEY};
 use matrixai_state::{
     Signer, State,
     custody::{AccessScope, Contents},
@@ -405,9 +406,17 @@ async fn authorise(shared: &Shared, header: &PutHeader) -> Result<Uploader, Stat
     let state = shared.view().await?;
     ingress::check_lifetime(claim, &state)?;
     may_store(header, claim, &claimed, &state).ok_or_else(|| {
-        Status::permission_denied(
-            "no account or machine has this key, or the lease for this checkpoint has ended",
-        )
+        let reason = if claim
+            .key
+            .as_slice()
+            .try_into()
+            .is_ok_and(|key| state.delegated_key(key).is_some())
+        {
+            "beyond_role: this member may not store files here"
+        } else {
+            "no account or machine has this key, or the lease for this checkpoint has ended"
+        };
+        read_access::barred(&state, &claim.key).unwrap_or_else(|| Status::permission_denied(reason))
     })
 }
 
@@ -437,11 +446,17 @@ fn may_store(
             audience,
         });
     }
+    // A member uploads like its account, if its role allows that.
+    let (acting, member) = (signer, signer.member().map_or(OWN_KEY, |(_, member)| member));
+    let signer = signer.member().map_or(signer, |(account, _)| Signer::Account(account));
+    if state.member(member).is_some_and(|row| row.terms.role < MemberRole::Submit) {
+        return None;
+    }
     let scope = match signer {
         // The owner of a training job does not know the job's vault, which its evidence needs.
-        Signer::Account(owner) if !header.made_for.is_empty() => {
+        Signer::Account(_) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
-            state.owner_of(job).filter(|of| *of == owner)?;
+            state.manages(acting, job).then_some(())?;
             state.output_scope(job).map(|of| AccessScope { contents: Contents::Given, ..of })
         }
         Signer::Account(owner) => {
@@ -471,7 +486,7 @@ fn may_store(
             state.owner_of(job)?;
             state.upload_scope(job, machine)
         }
-        Signer::Machine(..) | Signer::Node(_) => None,
+        Signer::Machine(..) | Signer::Delegate(..) | Signer::Node(_) => None,
     };
     let job = header.made_for.as_slice().try_into().ok().map(JobId);
     let of_job = |job: JobId| Some(Holder { account: state.owner_of(job)?, subject: job.0 });
@@ -481,6 +496,12 @@ fn may_store(
         (Signer::Account(buyer), Some(job)) => buyers_turn(state, job, buyer),
         _ => None,
     };
+    if let Signer::Account(account) = signer
+        && state.is_suspended(account)
+        && !job.is_some_and(|job| state.is_disputable(job))
+    {
+        return None;
+    }
     let (holder, allowance) = match signer {
         // Checkpoints and volumes count against the job's owner, wherever the job runs.
         Signer::Machine(machine, _) if !claimed.job.is_empty() => {
@@ -502,7 +523,7 @@ fn may_store(
             None if is_training => (None, Allowance::Unlimited),
             None => (Some(Holder::loose(owner)), Allowance::Overdraft),
         },
-        Signer::Node(_) => return None,
+        Signer::Delegate(..) | Signer::Node(_) => return None,
     };
     let quota = holder.map_or(0, |of| state.limits_of(of.account).storage_bytes);
     Some(Uploader {
@@ -517,7 +538,7 @@ fn may_store(
         is_checkpoint: matches!(signer, Signer::Machine(machine, _) if is_checkpoint(state, machine, header.size)),
         signer,
         party,
-        audience: scope.map_or(Audience::Everybody, Audience::Of),
+        audience: scope.map_or(Audience::Everybody, |scope| Audience::Of(scope.of_member(member))),
     })
 }
 

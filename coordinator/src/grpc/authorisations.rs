@@ -56,6 +56,11 @@ fn baseline(state: &State, owner: AccountId) -> OwnerBaseline {
     // A key that has been replaced may have signed jobs that are still open.
     let envelopes = state.open_arrays_of(owner).flat_map(|row| state.authorisations(row.id.0));
     let signers = envelopes.filter_map(|bytes| Some(Envelope::decode(bytes).ok()?.key));
+    // A delegated key must not count as the owner's own, which can replace the account's key.
+    let is_delegated = |key: &Vec<u8>| {
+        key.as_slice().try_into().is_ok_and(|key| state.delegated_key(key).is_some())
+    };
+    let signers = signers.filter(|key| !is_delegated(key));
     let mut keys: Vec<Vec<u8>> = current.map(Vec::from).chain(signers).collect();
     keys.sort_unstable();
     keys.dedup();

@@ -118,7 +118,7 @@ impl Cluster for ClusterService {
         let TransferClaim { to } = ingress::verify_claim(&claim, TRANSFER_LEADER, &state)?;
         ingress::check_lifetime(&claim, &state)?;
         let signer = claim.key.as_slice().try_into().ok().and_then(|key| state.key_role(&key));
-        let may = matches!(signer, Some(Signer::Account(account)) if state.may_operate(account));
+        let may = matches!(signer, Some(Signer::Account(account)) if state.may_operate(account) && !state.is_suspended(account));
         if !may {
             return Err(Status::permission_denied(Refusal::NotAllowed.to_string()));
         }
@@ -416,6 +416,8 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         },
         behind: view.leader == 0 || !shared.has_caught_up(),
         clock_ms: clock::wall_ms(),
+        requires_membership: state.requires_membership(),
+        portal: state.portal().to_owned(),
         keeps_private: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
     }
 }

@@ -4,9 +4,10 @@
 
 use crate::shared::Shared;
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_proto::membership::MemberChannel;
 use matrixai_state::State;
 use std::time::Duration;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 
 /// The metadata key that marks a forwarded request, which is never forwarded again. It grants no
 /// rights.
@@ -33,7 +34,7 @@ pub(super) async fn ask_others<T: Clone, R, Call>(
     (shared, state): (&Shared, &State),
     request: &Request<T>,
     (timeout, final_error): (Duration, Code),
-    call: impl Fn(Channel, Request<T>) -> Call,
+    call: impl Fn(MemberChannel, Request<T>) -> Call,
 ) -> Option<Result<Response<R>, Status>>
 where
     Call: Future<Output = Result<Response<R>, Status>>,
@@ -60,7 +61,7 @@ where
 pub(super) async fn unless_records_are_missing<T: Clone, R, Call>(
     (shared, state): (&Shared, &State),
     (request, own): (&Request<T>, Result<R, Status>),
-    call: impl Fn(Channel, Request<T>) -> Call,
+    call: impl Fn(MemberChannel, Request<T>) -> Call,
 ) -> Result<Response<R>, Status>
 where
     Call: Future<Output = Result<Response<R>, Status>>,

@@ -13,6 +13,7 @@ use crate::{
     shared::Shared,
 };
 use matrixai_proto::envelope::INFERENCE_ATTESTATION;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListDisputesReply,
     ListDisputesRequest, ListJobsReply, ListJobsRequest, ListReportsReply, ListReportsRequest,
@@ -23,7 +24,7 @@ use matrixai_state::{State, ids::JobId};
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
-use tonic::{Code, Request, Response, Status, metadata::MetadataMap, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 /// The maximum number of updates queued for a slow reader. Later changes are merged into the next
 /// update.
@@ -278,7 +279,7 @@ async fn own_job(shared: &Shared, view: Arc<State>, job: &[u8]) -> Result<Job, S
 }
 
 /// Returns a client for another coordinator, whose replies are as large as this one's can be.
-fn client(to: Channel) -> JobsClient<Channel> {
+fn client(to: MemberChannel) -> JobsClient<MemberChannel> {
     JobsClient::new(to).max_decoding_message_size(FORWARDED_BYTES_MAX)
 }
 

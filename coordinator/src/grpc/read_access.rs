@@ -13,7 +13,8 @@ use matrixai_proto::{
 };
 use matrixai_protocol::Hash;
 use matrixai_state::{
-    Signer, State,
+    Refusal, Signer, State,
+    access::KeyStatus,
     custody::{AccessScope, Contents},
     ids::{JobId, Key},
 };
@@ -67,7 +68,7 @@ pub(super) async fn check_artifact(
     // The view is linearizable because a very recent lease or reader may be missing from the local
     // state.
     let state = with_retired_jobs(shared, shared.view().await?, claim, &readers).await?;
-    if may_read(&state, claim, (hash, &readers))? { Ok(()) } else { Err(private()) }
+    if may_read(&state, claim, (hash, &readers))? { Ok(()) } else { Err(private(&state, claim)) }
 }
 
 /// Works like [`may_read_locally`], and also consults this coordinator's records.
@@ -122,15 +123,12 @@ fn claimed_job(claim: &Envelope) -> Option<JobId> {
 /// Fails like [`check_artifact`].
 pub(super) fn check_job(state: &State, claim: Option<&Envelope>, job: JobId) -> Result<(), Status> {
     if state.deletion(job.0).is_some() {
-        return Err(Status::failed_precondition(format!(
-            "job_deleted: {}",
-            matrixai_state::Refusal::JobDeleted
-        )));
+        return Err(Status::failed_precondition(format!("job_deleted: {}", Refusal::JobDeleted)));
     }
     let Some(scope) = state.output_scope(job) else { return Ok(()) };
     let allowed = signer(state, claim, &job.0)?
         .is_some_and(|(signer, job)| state.readable_for(signer, job)(&scope));
-    if allowed { Ok(()) } else { Err(private()) }
+    if allowed { Ok(()) } else { Err(private(state, claim)) }
 }
 
 /// Checks that an account has signed a claim for its own id.
@@ -143,7 +141,7 @@ pub(super) fn check_account(
     account: matrixai_state::ids::AccountId,
 ) -> Result<(), Status> {
     let is_own = signer(state, claim, &account.0)?
-        .is_some_and(|(signer, _)| signer == Signer::Account(account));
+        .is_some_and(|(signer, _)| signer.member().is_some_and(|(own, _)| own == account));
     if is_own {
         Ok(())
     } else {
@@ -168,7 +166,9 @@ fn may_read(
 /// for every file on the page.
 fn output_scope_of_claimed_job(state: &State, claim: &Envelope) -> Option<Option<AccessScope>> {
     let job = claimed_job(claim)?;
-    let (account @ Signer::Account(_), _) = signer(state, Some(claim), &job.0).ok()?? else {
+    let (account @ (Signer::Account(_) | Signer::Delegate(..)), _) =
+        signer(state, Some(claim), &job.0).ok()??
+    else {
         return None;
     };
     Some(state.output_scope(job).filter(state.readable_by(account)))
@@ -195,7 +195,24 @@ fn signer(
     Ok(Key::try_from(claim.key.as_slice()).ok().and_then(|key| Some((state.key_role(&key)?, job))))
 }
 
-fn private() -> Status {
+/// Returns the reason for which a key can do nothing at all, if there is one.
+pub(super) fn barred(state: &State, key: &[u8]) -> Option<Status> {
+    let key = Key::try_from(key).ok()?;
+    let reason = match state.delegated_key(&key) {
+        Some(KeyStatus::Expired(_)) => Refusal::KeyExpired,
+        Some(KeyStatus::Revoked) => Refusal::KeyRevoked,
+        Some(KeyStatus::Valid(_)) | None if state.is_suspended(state.account_of_key(&key)?) => {
+            Refusal::AccountSuspended
+        }
+        Some(KeyStatus::Valid(_)) | None => return None,
+    };
+    Some(Status::permission_denied(format!("{}: {reason}", reason.name())))
+}
+
+fn private(state: &State, claim: Option<&Envelope>) -> Status {
+    if let Some(status) = claim.and_then(|claim| barred(state, &claim.key)) {
+        return status;
+    }
     Status::permission_denied(
         "this is private: only the job's owner and the accounts added with `job share` can read it",
     )

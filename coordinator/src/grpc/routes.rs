@@ -4,10 +4,13 @@
 
 use super::{
     counted::counted,
+    membership::{self, GuardedBody},
     message_timeout::{DeadlineBody, MESSAGE_TIMEOUT},
 };
 use crate::{replies, shared::Shared};
+use matrixai_proto::envelope::MEMBER_METADATA;
 use std::{convert::Infallible, fmt, sync::Arc, task::Poll};
+use tonic::metadata::MetadataMap;
 use tonic::{
     Status,
     body::Body,
@@ -110,9 +113,27 @@ impl Service<Request> for Routes {
             }
             Some((_, route)) => {
                 let path = request.uri().clone();
+                let headers = membership::is_needed(&self.shared, path.path())
+                    .then(|| request.headers().clone());
+                // The service does nothing until its future is polled.
                 let answer = route
                     .serve(request.map(|body| Body::new(DeadlineBody::new(body, MESSAGE_TIMEOUT))));
-                Box::pin(async move { Ok(counted(calls, Some(path), answer.await?)) })
+                let Some(headers) = headers else {
+                    return Box::pin(async move { Ok(counted(calls, Some(path), answer.await?)) });
+                };
+                let shared = self.shared.clone();
+                Box::pin(async move {
+                    let metadata = MetadataMap::from_headers(headers);
+                    let claim =
+                        metadata.get_bin(MEMBER_METADATA).and_then(|claim| claim.to_bytes().ok());
+                    let response = match membership::admit(&shared, claim.as_deref()).await {
+                        Ok(claim) => answer
+                            .await?
+                            .map(|body| Body::new(GuardedBody::new(body, shared, claim))),
+                        Err(status) => return Ok(counted(calls, None, status.into_http())),
+                    };
+                    Ok(counted(calls, Some(path), response))
+                })
             }
             None => {
                 let status = Status::unimplemented(format!(

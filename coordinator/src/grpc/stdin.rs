@@ -7,6 +7,7 @@ use crate::{
     shared::Shared,
     stdin::{POLL_WAIT, StdinRelay},
 };
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     envelope::{READ, STDIN_WRITE},
     v1::{
@@ -19,7 +20,7 @@ use matrixai_state::{
     ids::{JobId, Key},
 };
 use std::time::Duration;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 /// The timeout for the leader's reply to a forwarded call.
 const FORWARD_TIMEOUT: Duration = POLL_WAIT.saturating_mul(2);
@@ -61,7 +62,10 @@ impl Stdin for StdinService {
 
 impl StdinService {
     /// Returns a client for the leader, or `None` if this coordinator is the leader.
-    fn leader<T>(&self, request: &Request<T>) -> Result<Option<StdinClient<Channel>>, Status> {
+    fn leader<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Option<StdinClient<MemberChannel>>, Status> {
         let running = self.shared.running()?;
         let leader = running.status.borrow().leader;
         if leader == running.node {
@@ -109,7 +113,7 @@ impl StdinService {
 }
 
 fn is_owner(state: &State, signer: Signer, job: JobId) -> bool {
-    matches!(signer, Signer::Account(account) if state.array(job).is_some_and(|row| row.owner == account))
+    state.manages(signer, job) && state.array(job).is_some_and(|row| !state.is_suspended(row.owner))
 }
 
 fn holds_lease(state: &State, signer: Signer, job: JobId) -> bool {

@@ -1,7 +1,7 @@
 //! The `Streams` service. It checks that the caller owns the job or is one of its machines, and
 //! introduces the caller to the machine that runs the task.
 
-use super::{convert, forwarding};
+use super::{convert, forwarding, read_access};
 use crate::{ingress, shared::Shared, streams};
 use matrixai_proto::v1::ListPeersReply;
 use matrixai_proto::{
@@ -51,6 +51,16 @@ impl Streams for StreamsService {
             Ok(destination) => destination,
             Err(refusal) => return Ok(refuse(refusal)),
         };
+        let key =
+            request.get_ref().claim.as_ref().and_then(|of| Key::try_from(of.key.as_slice()).ok());
+        if key.is_some_and(|key| state.delegated_key(&key).is_some())
+            && !state.abilities(machine).contains(Abilities::DELEGATED_KEYS)
+        {
+            return Err(Status::permission_denied(format!(
+                "machine {machine} has an older worker, which could not end the connection of a revoked key; \
+                 use the account's own key, or ask its owner to upgrade"
+            )));
+        }
         if !self.shared.live().is_connected(machine) {
             return self.forward(&state, request).await;
         }
@@ -163,8 +173,16 @@ fn authorise<'a>(
             "nobody may connect to a verified program, because its results are withheld",
         ));
     }
+    if let Some(status) = read_access::barred(state, &envelope.key) {
+        return Err(status);
+    }
     match signer {
-        Some(Signer::Account(account)) if account == job.owner => Ok((claim, job, None)),
+        Some(signer) if state.manages(signer, id) => Ok((claim, job, None)),
+        Some(Signer::Delegate(account, _)) if account == job.owner => {
+            Err(Status::permission_denied(
+                "beyond_role: only the member that has submitted a job, and the team's admins, may connect to it",
+            ))
+        }
         Some(Signer::Machine(machine, _)) => match state.gang_member(id, claim.attempt, machine) {
             Some(end) => Ok((claim, job, Some(end))),
             None => Err(Status::permission_denied("this machine runs no task of the gang")),

@@ -46,6 +46,8 @@ pub(crate) enum Lookup {
     Volume = 8,
     /// The id of an offer or of an agreement leads to the record that holds it.
     Market = 9,
+    /// A day and an account lead to the records of their usage.
+    Usage = 10,
 }
 
 impl Lookup {
@@ -201,6 +203,7 @@ fn of_record(record: &v1::Record, position: u64, keys: &mut Vec<Key>) -> Result<
         RecordKind::Amendment => Some(lookup(Lookup::Amendment, id)),
         RecordKind::Block => Some(lookup(Lookup::Block, id)),
         RecordKind::Volume => Some(lookup(Lookup::Volume, id)),
+        RecordKind::Usage => Some(lookup(Lookup::Usage, id)),
         // The state keeps the position of a machine's record.
         RecordKind::Machine
         | RecordKind::Part

@@ -1,13 +1,15 @@
 //! Finds what a command names that may have retired. Jobs are [recalled](super::recall) before it.
 
 use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::access::DELETED_MAX;
 use matrixai_state::{
     Refusal, State,
+    admin::Action,
     ids::{AgreementId, JobId, MachineId, OfferId},
 };
 
 /// Returns the jobs that a command of an account names, and whose rows it reads.
-pub(crate) fn named_jobs(kind: &Kind) -> Vec<JobId> {
+pub(crate) fn named_jobs(state: &State, kind: &Kind) -> Vec<JobId> {
     let ids: Vec<&Vec<u8>> = match kind {
         Kind::SubmitArray(array) => return sources(array),
         Kind::PublishListing(listing) => vec![&listing.training],
@@ -21,6 +23,17 @@ pub(crate) fn named_jobs(kind: &Kind) -> Vec<JobId> {
         | Kind::ReserveTokens(v1::ReserveTokens { job, .. })
         | Kind::SampleAnswer(v1::SampleAnswer { job, .. }) => vec![job],
         Kind::OpenDispute(dispute) => vec![&dispute.job],
+        Kind::Propose(v1::Propose {
+            action: Some(v1::AdminAction { kind: Some(v1::admin_action::Kind::DeleteData(data)) }),
+            ..
+        }) => data.jobs.iter().take(DELETED_MAX).collect(),
+        Kind::Approve(approval) => {
+            let proposal = state.proposals().find(|row| row.id.0[..] == approval.proposal);
+            let Some(Action::DeleteData { jobs, .. }) = proposal.map(|row| &row.action) else {
+                return Vec::new();
+            };
+            return jobs.clone();
+        }
         _ => Vec::new(),
     };
     job_ids(ids.into_iter())

@@ -10,6 +10,7 @@ use matrixai_proto::{
 };
 use matrixai_state::{
     Refusal,
+    accounts::AccountRole,
     ids::{AccountId, JobId, Key, MachineId},
     records::{self, Content},
 };
@@ -152,19 +153,21 @@ pub(super) fn build(
     jobs: &[JobId],
 ) -> Result<Recalls, RecordError> {
     let (view, mut recalls) = (reader.view(), Recalls::default());
+    // Administrators delete the data of any account's jobs.
+    let is_admin = view.account(account).is_some_and(|row| row.role == AccountRole::Admin);
+    let may_recall = |owner: &[u8]| is_admin || owner == account.0;
     for job in jobs {
         let recall = |records| v1::Recall { id: job.0.into(), end: view.records_end(), records };
         if view.is_resident(*job) {
-            recalls
-                .commands
-                .extend((view.owner_of(*job) == Some(account)).then(|| recall(Vec::new())));
+            let owner = view.owner_of(*job).filter(|owner| may_recall(&owner.0));
+            recalls.commands.extend(owner.map(|_| recall(Vec::new())));
             continue;
         }
         let all = reader.records_of(*job)?;
         let Some(summary) = all.iter().find_map(|(_, record)| record.job.as_ref()) else {
             continue;
         };
-        if summary.owner != account.0 {
+        if !may_recall(&summary.owner) {
             recalls.has_foreign_job = true;
             continue;
         }

@@ -7,10 +7,10 @@ use crate::{
     shared::Shared,
 };
 use actix_web::{
-    HttpResponse,
+    HttpRequest, HttpResponse,
     web::{Data, Path, Query},
 };
-use matrixai_pages::Site;
+use matrixai_pages::{Site, membership_claim};
 use matrixai_proto::v1;
 use matrixai_state::{State, ids::JobId};
 use matrixai_views::{self as views, list, mai};
@@ -153,7 +153,13 @@ fn unavailable(status: &tonic::Status) -> HttpResponse {
 }
 
 /// Serves `GET /api/jobs/ID`: one job, with its live progress if it is step-synchronous.
-pub(super) async fn job(shared: Data<Shared>, site: Data<Site>, id: Path<String>) -> HttpResponse {
+pub(super) async fn job(
+    shared: Data<Shared>,
+    site: Data<Site>,
+    id: Path<String>,
+    request: HttpRequest,
+) -> HttpResponse {
+    let site = site.with_membership(membership_claim(&request).as_deref());
     let job = match shared.stale_view().ok().zip(id_of(&id).map(JobId)) {
         Some((view, id)) => match shared.with_job(view, id).await {
             Ok(state) => convert::AnyJob::by_id(&state, id).map(|job| job.to_wire(&state)),

@@ -3,7 +3,10 @@
 
 use crate::{grpc::Routes, shared::Shared};
 use matrixai_pages::{Gateway, ServiceChannel};
-use matrixai_proto::v1::{Envelope, SubmitReply};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{Envelope, SubmitReply},
+};
 use tokio::runtime::Handle;
 use tonic::Status;
 
@@ -32,6 +35,10 @@ impl Gateway for LocalGateway {
             self.shared.running().map(|running| running.directory.peers()).unwrap_or_default();
         let others = peers.iter().filter_map(|peer| self.shared.links().channel(peer.id));
         [self.own.clone()].into_iter().chain(others.map(ServiceChannel::new)).collect()
+    }
+
+    fn signer(&self) -> Option<&Signer> {
+        Some(self.shared.node_signer())
     }
 
     async fn submit(&self, envelope: Envelope) -> Result<SubmitReply, Status> {

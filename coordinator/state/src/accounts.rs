@@ -44,7 +44,7 @@ pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) 
 /// Checks that a key may open its account, and returns whether the account has already been funded.
 ///
 /// # Errors
-/// Refuses with `account_exists`, `bad_key` or `account_unfunded`.
+/// Refuses with `account_exists`, `bad_key`, `network_closed` or `account_unfunded`.
 pub(crate) fn check_can_open(
     state: &State,
     key: &Key,
@@ -57,7 +57,9 @@ pub(crate) fn check_can_open(
         return Err(Refusal::BadKey);
     }
     let funded = state.accounts.rows.find(&AccountId::of_key(&state.cluster_id, key)).is_some();
-    if funded || state.administration.policy().minimum_balance.is_zero() {
+    if !funded && state.requires_membership() {
+        Err(Refusal::NetworkClosed)
+    } else if funded || state.administration.policy().minimum_balance.is_zero() {
         Ok(funded)
     } else {
         Err(Refusal::AccountUnfunded)

@@ -8,6 +8,7 @@
 //! administrators count.
 
 mod action;
+pub(crate) mod oversight;
 pub(crate) mod rights;
 pub(crate) mod tables;
 

@@ -9,8 +9,9 @@
 use crate::command::encryption::KeyCommand;
 use crate::storage;
 use crate::{
+    access::{self, attribution, lookups::KeyStatus, permissions},
     accounts,
-    admin::{self, rights::Right},
+    admin::{self, oversight, rights::Right},
     agreements, arrays, beacon, blocks, budgets, catalog,
     command::{
         Command, HoldFunds, PostHold, VoidHold, catalog::CatalogCommand, disputes::DisputeCommand,
@@ -31,6 +32,7 @@ use crate::{
     pools,
     records::{self, append, recall, retire},
     roots,
+    rows::access::OWN_KEY,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
         admin::Policy,
@@ -43,7 +45,10 @@ use crate::{
     state::State,
     steps, verdicts,
 };
-use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN};
+use matrixai_protocol::{
+    access::DELEGATED_KEY_DOMAIN,
+    ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN},
+};
 use std::sync::Arc;
 
 impl State {
@@ -124,8 +129,39 @@ impl State {
         }
     }
 
-    /// Applies a command within the budgets. `owner` is the owner of the signing key.
+    /// Applies a command of a project. `owner` is the owner of the signing key. A member's command that its role
+    /// allows is handled as the account's.
     pub(crate) fn apply_command(
+        &mut self,
+        ctx: &mut Context,
+        (owner, project): (Option<KeyOwner>, &str),
+        command: Command,
+    ) -> Result<Outcome, Refusal> {
+        let (account, place, member) = match owner {
+            Some(KeyOwner::Account(account, place)) => (account, place, OWN_KEY),
+            Some(KeyOwner::Delegate(account, member)) => {
+                // An earlier command of the envelope may have revoked the key.
+                let KeyStatus::Valid(row) = self.key_status(member, &ctx.key) else {
+                    return Err(Refusal::KeyRevoked);
+                };
+                permissions::check(self, row, &command)?;
+                (account, self.accounts.find(&account).ok_or(Refusal::UnknownAccount)?, member)
+            }
+            Some(KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) | None => {
+                return self.apply_within_budgets(ctx, owner, command);
+            }
+        };
+        if self.is_suspended(account) && !permissions::survives_suspension(&command) {
+            return Err(Refusal::AccountSuspended);
+        }
+        ctx.actor = attribution::actor(self, account, member, project);
+        let outcome =
+            self.apply_within_budgets(ctx, Some(KeyOwner::Account(account, place)), command);
+        ctx.actor = None;
+        outcome
+    }
+
+    fn apply_within_budgets(
         &mut self,
         ctx: &mut Context,
         owner: Option<KeyOwner>,
@@ -154,13 +190,21 @@ impl State {
         let account = || match owner {
             Some(KeyOwner::Account(account, _)) => Ok(account),
             Some(KeyOwner::Retired(_)) => Err(Refusal::KeyRetired),
-            Some(KeyOwner::Machine(_) | KeyOwner::Node(_)) => Err(Refusal::Forbidden),
+            Some(KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Delegate(..)) => {
+                Err(Refusal::Forbidden)
+            }
             None => Err(Refusal::UnknownSigner),
         };
         // Find out whether the signer may participate in the market.
         let row = match owner {
             Some(KeyOwner::Account(_, place)) => self.accounts.at(place),
-            Some(KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) | None => None,
+            Some(
+                KeyOwner::Machine(_)
+                | KeyOwner::Node(_)
+                | KeyOwner::Retired(_)
+                | KeyOwner::Delegate(..),
+            )
+            | None => None,
         };
         let can_participate = admin::rights::has(row, Right::Participate);
         let participant = || {
@@ -168,16 +212,22 @@ impl State {
         };
         let machine = || match owner {
             Some(KeyOwner::Machine(machine)) => Ok(machine),
-            Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
-                Err(Refusal::Forbidden)
-            }
+            Some(
+                KeyOwner::Account(..)
+                | KeyOwner::Node(_)
+                | KeyOwner::Retired(_)
+                | KeyOwner::Delegate(..),
+            ) => Err(Refusal::Forbidden),
             None => Err(Refusal::UnknownSigner),
         };
         let node = || match owner {
             Some(KeyOwner::Node(node)) => Ok(node),
-            Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Retired(_)) => {
-                Err(Refusal::Forbidden)
-            }
+            Some(
+                KeyOwner::Account(..)
+                | KeyOwner::Machine(_)
+                | KeyOwner::Retired(_)
+                | KeyOwner::Delegate(..),
+            ) => Err(Refusal::Forbidden),
             None => Err(Refusal::UnknownSigner),
         };
         Ok(match command {
@@ -222,13 +272,7 @@ impl State {
             Command::SubmitTraining(c) => {
                 jobs::submit::submit_training(self, ctx, participant()?, &c)
             }
-            Command::CancelJob(c) if self.arrays.contains(&c.job) => {
-                arrays::close::cancel(self, ctx, account()?, c.job)
-            }
-            Command::CancelJob(c) if self.steps.contains(&c.job) => {
-                steps::commands::cancel(self, ctx, account()?, &c)
-            }
-            Command::CancelJob(c) => jobs::submit::cancel_job(self, ctx, account()?, &c),
+            Command::CancelJob(c) => oversight::cancel_job(self, ctx, account()?, c.job),
             Command::TaskDone(c) => jobs::rounds::task_done(self, ctx, machine()?, &c),
             Command::RoundReduced(c) => jobs::reduce::round_reduced(self, ctx, machine()?, &c),
             Command::SegmentReplayed(c) => verdicts::segment_replayed(self, ctx, machine()?, &c),
@@ -295,7 +339,9 @@ impl State {
                 accounts::keys::recover(self, ctx, &c)
             }
             Command::SetPayout(c) => accounts::keys::set_payout(self, ctx, account()?, &c),
-            Command::RestMachine(c) => machines::pause::set_by_owner(self, ctx, account()?, c),
+            Command::RestMachine(c) => {
+                oversight::pause_machine(self, ctx, account()?, (c.machine, c.paused))?
+            }
             Command::AttestMachine(c) => machines::qualities::attest(self, ctx, account()?, &c),
             Command::BurnFunds(c) => ledger::supply::burn_own(self, ctx, account()?, &c),
             Command::SubmitArray(c) => arrays::submit::submit(self, ctx, participant()?, *c),
@@ -305,8 +351,8 @@ impl State {
             }
             Command::HoldJob(c) => arrays::holds::hold(self, ctx, account()?, c),
             Command::AppendTasks(c) => arrays::append::append(self, ctx, participant()?, &c),
-            Command::LendMachines(c) => arrays::lending::lend(self, participant()?, c),
-            Command::BorrowMachines(c) => arrays::lending::borrow(self, account()?, c),
+            Command::LendMachines(c) => arrays::loans::lend(self, participant()?, c)?,
+            Command::BorrowMachines(c) => arrays::loans::borrow(self, account()?, c)?,
             Command::DeclareCapacity(c) => {
                 arrays::capacity::declare_capacity(self, ctx, machine()?, &c)
             }
@@ -330,6 +376,14 @@ impl State {
                 arrays::capacity::confirm_machine(self, ctx, account()?, id)?;
                 Outcome::DONE
             }
+            Command::GrantAccess(c) => {
+                let consent = (DELEGATED_KEY_DOMAIN, participant()?);
+                for key in &c.keys {
+                    check_possession(self, ctx, consent, &key.key, &key.possession)?;
+                }
+                access::members::grant(self, ctx, participant()?, *c)?
+            }
+            Command::RevokeAccess(c) => access::members::revoke(self, ctx, account()?, &c)?,
             Command::Recall(c) => node().and_then(|_| recall::recall(self, ctx, &c))?,
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),

@@ -1,6 +1,6 @@
 //! Array jobs (task arrays), which run one program for every index. Tasks run on the machines that
 //! the account may use: its own machines that are not rented out, the machines that it rents, and
-//! those that others lend to it (`arrays/lending.rs`). Nothing in this module costs money; payment
+//! those that others lend to it (`arrays/loans.rs`). Nothing in this module costs money; payment
 //! for a rented machine is handled by its agreement (`agreements.rs`).
 //!
 //! ```text
@@ -61,8 +61,11 @@ pub(crate) mod job_dependencies;
 mod lease;
 pub(crate) mod leasing;
 pub(crate) mod lending;
+pub(crate) mod loans;
 pub(crate) mod lost_leases;
 mod matching;
+pub(crate) mod member_limits;
+pub(crate) mod member_shares;
 pub(crate) mod offering;
 pub(crate) mod outages;
 pub(crate) mod parallel_leases;
@@ -89,6 +92,7 @@ pub(crate) mod tenancy;
 mod throttle;
 pub(crate) mod trials;
 mod unavailable;
+pub(crate) mod usage;
 mod verdicts;
 pub(crate) mod verification;
 pub(crate) mod verifiers;

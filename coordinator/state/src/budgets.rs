@@ -26,6 +26,10 @@ const JOB_BYTES: u64 = 512;
 pub(crate) const OFFER_BYTES: u64 = 512;
 pub(crate) const VOLUME_BYTES: u64 = 512;
 pub(crate) const SHARE_BYTES: u64 = 256;
+pub(crate) const MEMBER_BYTES: u64 = 512;
+/// The bytes of a delegated key, which stay charged for good, as does the envelope that has added it.
+pub(crate) const DELEGATED_KEY_BYTES: u64 = 256;
+pub(crate) const LOAN_BYTES: u64 = 192;
 /// The bytes that must be free for a batch of tasks to be appended. The batch is charged with the
 /// size of its envelope, if that is kept.
 pub(crate) const BATCH_BYTES: u64 = 256;
@@ -80,7 +84,7 @@ pub(crate) fn job_bytes(rows: &impl Serialize) -> u64 {
 }
 
 /// Returns the account that pays for what a command of this signer adds for good, and its bytes. Jobs,
-/// offers and shares are charged by their own handlers.
+/// offers, shares, loans and members are charged by their own handlers.
 pub(crate) fn lasting_cost(
     state: &State,
     (owner, key): (Option<KeyOwner>, &Key),

@@ -4,6 +4,7 @@
 //! Commands are typed: a handler receives fields with the right lengths, amounts within limits and
 //! known names. The handler decides whether the command is valid in the current state.
 
+pub(crate) mod access;
 pub(crate) mod arrays;
 pub(crate) mod blocks;
 pub(crate) mod catalog;
@@ -19,6 +20,7 @@ pub(crate) mod steps;
 pub(crate) mod storage;
 pub(crate) mod verification;
 
+pub use access::{GrantAccess, RevokeAccess};
 pub use arrays::{
     Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
     DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint,
@@ -196,6 +198,10 @@ pub enum Command {
     Key(KeyCommand),
     /// Command 200 brings a retired job back into the state.
     Recall(Box<Recall>),
+    /// Command 210 adds a member to an account, or changes one.
+    GrantAccess(Box<GrantAccess>),
+    /// Command 211 removes a member of an account.
+    RevokeAccess(RevokeAccess),
 }
 
 impl Command {
@@ -265,6 +271,8 @@ impl Command {
             Command::Storage(command) => command.number(),
             Command::Key(command) => command.number(),
             Command::Recall(_) => 200,
+            Command::GrantAccess(_) => 210,
+            Command::RevokeAccess(_) => 211,
             Command::Pool(command) => command.number(),
             Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,
@@ -329,7 +337,7 @@ pub struct RestMachine {
     pub paused: bool,
 }
 
-/// Cancels a job at its owner's request.
+/// Cancels a job at the request of its owner, of a lender or of an administrator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelJob {
     /// The job to cancel.

@@ -5,6 +5,7 @@ use crate::{
     effect::{Cause, Effect, Event, Memo, Movement, Reference},
     ids::{AccountId, CommandId, JobId, Key, MachineId, derive_object_id, with_expiry},
     records::tree::Tile,
+    rows::access::{Attribution, MemberNumber, OWN_KEY},
     rows::market::Fresh,
 };
 use std::collections::{BTreeSet, VecDeque};
@@ -29,6 +30,13 @@ pub(crate) enum SchedulingRequest {
     Array(JobId),
 }
 
+/// The member and the project for which a command acts.
+#[derive(Debug, Clone)]
+pub(crate) struct Actor {
+    pub(crate) account: AccountId,
+    pub(crate) attribution: Attribution,
+}
+
 /// The context of one command, or of timer-driven work, for which the key and the command id are
 /// all zeros.
 #[derive(Debug)]
@@ -45,6 +53,9 @@ pub(crate) struct Context {
     pub(crate) expires_ms: Option<u64>,
     /// The position of the command in its envelope.
     pub(crate) position: u32,
+    /// The command's member and project, while its handler runs. An account's own key needs none unless the
+    /// account has members or the command has a project.
+    pub(crate) actor: Option<Actor>,
     /// The new or changed offers and orders that matching must examine after this command.
     pub(crate) fresh: Fresh,
     /// The number of offers and orders that matching may still examine in this log entry.
@@ -74,6 +85,7 @@ impl Context {
             command_id: [0; 16],
             expires_ms: None,
             position: 0,
+            actor: None,
             fresh: Fresh::default(),
             match_budget: MATCH_STEPS_PER_ENTRY_MAX,
             to_schedule: VecDeque::new(),
@@ -85,6 +97,12 @@ impl Context {
             movements: Vec::new(),
             tiles: Vec::new(),
         }
+    }
+
+    /// Returns the member that acts for an account in this command, unless the account's own key does.
+    pub(crate) fn member_of(&self, account: AccountId) -> Option<MemberNumber> {
+        let actor = self.actor.as_ref().filter(|actor| actor.account == account)?;
+        Some(actor.attribution.member).filter(|member| *member != OWN_KEY)
     }
 
     /// Returns the id of the object that this command creates. `kind` is "offer", "job",

@@ -5,7 +5,7 @@
 //!
 //! | reader | inputs (`given`) | outputs (`made`) | secrets |
 //! |---|---|---|---|
-//! | the owner | yes | yes | no |
+//! | the owner and its members | yes | yes | no |
 //! | an account with which the owner shares the job | yes | yes | no |
 //! | a machine, while it works for a job of the vault | yes | yes | yes |
 //! | a machine, while it works for a job that receives the vault's outputs | no | yes | no |
@@ -31,6 +31,7 @@ use crate::{
     disputes,
     ids::{AccountId, JobId, ListingId, MachineId},
     outcome::{Detail, Outcome, Refusal},
+    rows::access::{MemberNumber, OWN_KEY},
     rows::{
         catalog::ListingRow,
         machines::{Lease, MachineRow},
@@ -38,6 +39,7 @@ use crate::{
     state::{Signer, State},
 };
 use matrixai_protocol::array::{Custody, Vault};
+use matrixai_protocol::sha256;
 use std::collections::BTreeSet;
 
 /// The maximum number of accounts with which one job may be shared.
@@ -80,6 +82,19 @@ pub struct AccessScope {
     pub vault: Vault,
     /// The role of the artifacts in their job.
     pub contents: Contents,
+}
+
+impl AccessScope {
+    /// Returns the scope in which a member stores these contents. Each member's secrets have a scope of their
+    /// own, because any member could submit a job in another's vault and print them.
+    #[must_use]
+    pub fn of_member(self, member: MemberNumber) -> Self {
+        if self.contents != Contents::Secret || member == OWN_KEY {
+            return self;
+        }
+        let hash = sha256(&[b"MatrixAI/member-secrets/v1", &self.vault, &member.to_le_bytes()]);
+        Self { vault: hash.first_chunk().copied().unwrap_or_default(), ..self }
+    }
 }
 
 impl State {
@@ -163,11 +178,16 @@ impl State {
     ) -> impl Fn(&AccessScope) -> bool {
         let leased = match signer {
             Signer::Machine(machine, _) => self.scopes_of(machine, job),
-            Signer::Account(_) | Signer::Node(_) => Vec::new(),
+            Signer::Account(_) | Signer::Delegate(..) | Signer::Node(_) => Vec::new(),
         };
         move |scope| {
             self.effective_scope(scope).is_some_and(|scope| match signer {
-                Signer::Account(account) => {
+                Signer::Account(account) | Signer::Delegate(account, _)
+                    if self.is_suspended(account) && !self.is_in_disputable_job(&scope) =>
+                {
+                    false
+                }
+                Signer::Account(account) | Signer::Delegate(account, _) => {
                     let is_reader =
                         || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
                     scope.contents != Contents::Secret && (account == scope.owner || is_reader())
@@ -179,6 +199,12 @@ impl State {
                 Signer::Node(_) => false,
             })
         }
+    }
+
+    /// Returns whether a scope belongs to a job whose results can still be disputed. A suspended account can
+    /// read only those.
+    fn is_in_disputable_job(&self, scope: &AccessScope) -> bool {
+        self.jobs_in_vault(scope.owner, scope.vault).any(|job| self.is_disputable(job))
     }
 
     /// Returns whether a machine computes, checks or disputes anything of a job now.
@@ -217,10 +243,11 @@ impl State {
         let mut scopes = Vec::new();
         for job in jobs.filter(|job| only.is_none_or(|only| only == *job)) {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {
-                scopes.extend(
-                    [Contents::Given, Contents::Made, Contents::Secret]
-                        .map(|contents| AccessScope { owner, vault: custody.vault, contents }),
-                );
+                let scope = |contents| AccessScope { owner, vault: custody.vault, contents };
+                scopes.extend([Contents::Given, Contents::Made].map(scope));
+                let inherited = self.attribution(job).and_then(|of| of.inherited);
+                let members = inherited.into_iter().chain([self.submitter(job)]);
+                scopes.extend(members.map(|member| scope(Contents::Secret).of_member(member)));
             }
             let volumes = self.mounts(job).iter().filter_map(|of| self.volume(of.volume));
             scopes.extend(volumes.map(|row| AccessScope {

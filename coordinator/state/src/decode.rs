@@ -4,6 +4,7 @@
 //! A command with invalid fields is refused individually, and the other commands of its batch
 //! proceed. An envelope whose payload cannot be decoded is refused as a whole.
 
+mod access;
 mod arrays;
 pub(crate) mod blocks;
 mod catalog;
@@ -43,7 +44,7 @@ use matrixai_proto::{
     envelope::{COMMAND_BYTES_MAX, COMMANDS, PAYLOAD_BYTES_MAX},
     v1,
 };
-use matrixai_protocol::drilling::WorkloadError;
+use matrixai_protocol::{access::is_label, drilling::WorkloadError};
 use values::money;
 
 /// The maximum number of commands in one envelope (a signed batch of commands).
@@ -74,6 +75,8 @@ pub(crate) struct DecodedEnvelope<'a> {
     pub(crate) payload: &'a [u8],
     /// Whether the envelope is atomic: either all of its commands are applied or none.
     pub(crate) linked: bool,
+    /// The project to which the commands are attributed, or an empty string.
+    pub(crate) project: &'a str,
 }
 
 /// A decoded command. The most frequent kinds have their own variants, which avoid allocation.
@@ -177,18 +180,19 @@ pub(crate) fn envelope<'a>(
         ))));
     }
     let before = commands.len();
-    let read = batch(wire.payload, commands).and_then(|(count, linked)| match count {
-        1..=COMMANDS_MAX => Ok(linked),
+    let read = batch(wire.payload, commands).and_then(|(count, linked, project)| match count {
+        1..=COMMANDS_MAX => Ok((linked, project)),
         _ => Err(Detail::new(format_args!("a batch must have 1 to {COMMANDS_MAX} commands"))),
     });
     match read {
-        Ok(linked) => Ok(DecodedEnvelope {
+        Ok((linked, project)) => Ok(DecodedEnvelope {
             cluster_id,
             key,
             command_id,
             expires_ms: wire.expires_ms,
             payload: wire.payload,
             linked,
+            project,
         }),
         Err(detail) => {
             commands.truncate(before);
@@ -241,11 +245,11 @@ impl<'a> RawEnvelope<'a> {
     }
 }
 
-/// Decodes a batch's commands. Returns their number and whether they are linked.
+/// Decodes a batch's commands. Returns their number, whether they are linked, and their project.
 fn batch<'a>(
     payload: &'a [u8],
     commands: &mut Vec<DecodedCommand<'a>>,
-) -> Result<(usize, bool), Detail> {
+) -> Result<(usize, bool, &'a str), Detail> {
     let (mut fields, mut count) = (Fields(payload), 0usize);
     let refused = |error| Detail::new(StrictError::from(error));
     while let Some(bytes) = fields.element(1).map_err(refused)? {
@@ -256,11 +260,15 @@ fn batch<'a>(
         }
     }
     let linked = fields.uint(2).map_err(refused)?;
+    let project = fields.text(3).map_err(refused)?;
     fields.end().map_err(refused)?;
     if linked > 1 {
         return Err(refused(NotCanonical));
     }
-    Ok((count, linked == 1))
+    if !project.is_empty() && !is_label(project) {
+        return Err(Detail::new("a project's name has at most 64 bytes and no control characters"));
+    }
+    Ok((count, linked == 1, project))
 }
 
 /// Decodes one command. Non-canonical bytes make the whole envelope malformed, whereas invalid

@@ -1,7 +1,7 @@
 //! Decodes, admits, applies and deduplicates the envelopes of a log entry.
 //!
 //! The refusals of an envelope have a fixed precedence: malformed, wrong cluster, expired, expiring
-//! too far ahead, unknown signer, revoked or removed, reused id, window full, too many linked, rate
+//! too far ahead, unknown signer, revoked, expired or removed key, reused id, window full, too many linked, rate
 //! limited. Linked commands (`envelopes/linked.rs`) are applied atomically.
 //!
 //! Envelopes are decoded in groups before they are applied, and the rows that they need are
@@ -12,8 +12,9 @@
 pub(crate) mod linked;
 
 use crate::{
+    access::{lookups::KeyStatus, permissions},
     arrays,
-    command::Command,
+    command::{Command, PostHold},
     context::Context,
     decode::{self, DecodedCommand, DecodedEnvelope, MalformedEnvelope},
     effect::{EnvelopeResult, Memo},
@@ -152,7 +153,10 @@ fn prefetch(
     accounts.prefetch_at(group.iter().flatten().filter_map(|prepared| {
         match keys.at(prepared.signer?)? {
             KeyOwner::Account(_, place) => Some(*place),
-            KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_) => None,
+            KeyOwner::Machine(_)
+            | KeyOwner::Node(_)
+            | KeyOwner::Retired(_)
+            | KeyOwner::Delegate(..) => None,
         }
     }));
     let receivers = commands.iter_mut().filter_map(|command| {
@@ -179,7 +183,13 @@ fn prefetch(
         let own = left.by_ref().take(prepared.commands);
         let machine = prepared.signer.and_then(|signer| match keys.at(signer) {
             Some(KeyOwner::Machine(machine)) => Some(*machine),
-            Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) | None => None,
+            Some(
+                KeyOwner::Account(..)
+                | KeyOwner::Node(_)
+                | KeyOwner::Retired(_)
+                | KeyOwner::Delegate(..),
+            )
+            | None => None,
         });
         reports.extend(own.filter_map(|command| {
             let DecodedCommand::Other(command) = command else { return None };
@@ -221,9 +231,12 @@ fn apply_one(
     let payload = windows::digest(payload);
     let earlier = signer.and_then(|signer| state.windows.get(signer, &command_id));
     let refusal = match (admit(state, ctx, prepared, signer), earlier) {
-        // A retired key may still repeat an envelope, because the response to the envelope that
-        // retired it may have been lost.
-        (Ok(()) | Err(Refusal::KeyRetired), Some(earlier)) if earlier.payload == payload => {
+        // A key that can no longer sign may still repeat an envelope, because the response to it may
+        // have been lost.
+        (
+            Ok(()) | Err(Refusal::KeyRetired | Refusal::KeyRevoked | Refusal::KeyExpired),
+            Some(earlier),
+        ) if earlier.payload == payload => {
             commands.by_ref().take(prepared.commands).for_each(drop);
             return result(earlier.index, earlier.outcomes.outcomes());
         }
@@ -305,12 +318,29 @@ fn apply_command(
         None => state.accounts.keys().get(&ctx.key).copied(),
     };
     let account = || match owner {
+        Some(KeyOwner::Account(account, _)) if state.is_suspended(account) => {
+            Err(Refusal::AccountSuspended)
+        }
         Some(KeyOwner::Account(account, place)) => Ok((account, place)),
+        Some(KeyOwner::Delegate(..)) => Err(permissions::needs_own_key()),
         Some(KeyOwner::Retired(_)) => Err(Refusal::KeyRetired),
         Some(KeyOwner::Machine(_) | KeyOwner::Node(_)) => Err(Refusal::Forbidden),
         None => Err(Refusal::UnknownSigner),
     };
+    // A member or a suspended account may sign some of the frequent commands, which the general path decides.
+    let is_restricted =
+        || matches!(account(), Err(Refusal::AccountSuspended | Refusal::BeyondRole(_)));
+    let project = prepared.opened.project;
     match command {
+        DecodedCommand::Post { hold, amount } if is_restricted() => state
+            .apply_command(ctx, (owner, project), Command::PostHold(PostHold { hold, amount }))
+            .into(),
+        DecodedCommand::AmendOrder(command) if is_restricted() => {
+            state.apply_command(ctx, (owner, project), Command::AmendOrder(command)).into()
+        }
+        DecodedCommand::CancelOrder(command) if is_restricted() => {
+            state.apply_command(ctx, (owner, project), Command::CancelOrder(command)).into()
+        }
         DecodedCommand::Transfer { to, place, amount, memo, memo_at, open } => match account() {
             Ok((from, from_place)) => {
                 let places = (Some(from_place), place);
@@ -347,7 +377,9 @@ fn apply_command(
             Ok((owner, _)) => market::book::amend_offer(state, ctx, owner, &command),
             Err(refusal) => refusal.into(),
         },
-        DecodedCommand::Other(command) => state.apply_command(ctx, owner, *command).into(),
+        DecodedCommand::Other(command) => {
+            state.apply_command(ctx, (owner, project), *command).into()
+        }
         DecodedCommand::Refused(refusal) => refusal.into(),
     }
 }
@@ -418,6 +450,13 @@ fn admit(
         Some(KeyOwner::Node(node)) if !state.is_member(*node) => Err(Refusal::NodeRemoved),
         Some(KeyOwner::Retired(_)) => Err(Refusal::KeyRetired),
         Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Node(_)) => Ok(()),
+        Some(KeyOwner::Delegate(_, member)) => {
+            match state.key_status(*member, &prepared.opened.key) {
+                KeyStatus::Valid(_) => Ok(()),
+                KeyStatus::Expired(_) => Err(Refusal::KeyExpired),
+                KeyStatus::Revoked => Err(Refusal::KeyRevoked),
+            }
+        }
     }
 }
 

@@ -29,11 +29,16 @@ impl RetiredRows {
     /// Adds a table's only row about the subject, if it has one.
     pub(crate) fn one(&mut self, table: &'static str, row: Option<impl Serialize>) {
         if let Some(row) = row {
-            let mut bytes = Vec::with_capacity(SMALL_PAGE_BYTES);
-            part::encode(&[row][..], &mut bytes);
-            self.count = self.count.saturating_add(1);
-            self.pages.push(RowPage { table, bytes, is_essential: true });
+            self.whole(table, &[row]);
         }
+    }
+
+    /// Adds rows that stay together in the subject's first record.
+    pub(crate) fn whole(&mut self, table: &'static str, rows: &[impl Serialize]) {
+        let mut bytes = Vec::with_capacity(SMALL_PAGE_BYTES);
+        part::encode(rows, &mut bytes);
+        self.count = self.count.saturating_add(rows.len() as u64);
+        self.pages.push(RowPage { table, bytes, is_essential: true });
     }
 
     /// Adds any number of a table's rows.

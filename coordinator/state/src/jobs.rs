@@ -22,6 +22,7 @@ pub(crate) mod deadlines;
 mod early;
 pub(crate) mod failures;
 mod false_deltas;
+pub(crate) mod in_house;
 pub(crate) mod language;
 pub(crate) mod member_status;
 pub(crate) mod members;

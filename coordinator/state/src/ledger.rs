@@ -22,6 +22,7 @@ pub mod two_phase;
 pub use crate::rows::ledger::{FaucetRow, HoldRow};
 
 use crate::{
+    accounting,
     context::{Context, MovementDetails},
     effect::{Cause, Memo, Movement},
     ids::AccountId,
@@ -84,6 +85,7 @@ pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer)
             }
             return Refusal::UnknownAccount.into();
         }
+        None if state.requires_membership() => return Refusal::NetworkClosed.into(),
         None if amount < minimum => return Refusal::BelowMinimum.into(),
         Some(None | Some(AccountRole::System)) => return Refusal::SystemAccount.into(),
         None
@@ -239,4 +241,11 @@ fn change_at(
         reference: details.reference,
         memo: details.memo.cloned(),
     });
+    accounting::record_money(
+        state,
+        ctx,
+        account,
+        balance_change.saturating_add(held_change),
+        details,
+    );
 }

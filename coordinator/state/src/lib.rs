@@ -43,6 +43,8 @@
 )]
 #![deny(missing_docs)]
 
+pub mod access;
+pub mod accounting;
 pub mod accounts;
 pub mod admin;
 pub mod agreements;

@@ -3,7 +3,7 @@
 //!
 //! | limit | enforcement |
 //! |---|---|
-//! | commands per second | Enforced exactly here, by a token bucket in ledger time for each key of the account (its own and each machine's). Ingress validation applies it first, with two extra seconds of refill, so that a flood does not reach the log. |
+//! | commands per second | Enforced exactly here, by a token bucket in ledger time for each key of the account (its own, each member's and each machine's). Ingress validation applies it first, with two extra seconds of refill, so that a flood does not reach the log. |
 //! | open offers, orders and jobs | Enforced exactly here. |
 //! | artifact bytes | Enforced at each coordinator's ingress, which counts the artifacts that it stores for the account and its jobs. The limit is read from this state. |
 //! | minimum balance | Enforced exactly here. Opening an account requires it, so the number of accounts is at most the money supply divided by the minimum. |
@@ -119,7 +119,11 @@ fn bucket_after(
         return Ok(None);
     }
     let account = match state.accounts.keys().get(key) {
-        Some(KeyOwner::Account(account, _) | KeyOwner::Retired(account)) => *account,
+        Some(
+            KeyOwner::Account(account, _)
+            | KeyOwner::Retired(account)
+            | KeyOwner::Delegate(account, _),
+        ) => *account,
         Some(KeyOwner::Machine(machine)) => match state.machines.get(machine) {
             Some(row) => row.owner,
             None => return Ok(None),

@@ -53,7 +53,12 @@ pub(crate) fn enrol(
     match state.accounts.keys().get(&cmd.machine_key) {
         None => {}
         Some(KeyOwner::Machine(_)) => return Refusal::MachineEnrolled.into(),
-        Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
+        Some(
+            KeyOwner::Account(..)
+            | KeyOwner::Node(_)
+            | KeyOwner::Retired(_)
+            | KeyOwner::Delegate(..),
+        ) => {
             return Refusal::KeyInUse.into();
         }
     }

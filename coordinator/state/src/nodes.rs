@@ -93,7 +93,11 @@ pub(crate) fn check_add(
         None => {}
         Some(KeyOwner::Node(node)) if !state.is_member(*node) => return Err(Refusal::NodeRetired),
         Some(
-            KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_),
+            KeyOwner::Account(..)
+            | KeyOwner::Machine(_)
+            | KeyOwner::Node(_)
+            | KeyOwner::Retired(_)
+            | KeyOwner::Delegate(..),
         ) => {
             return Err(Refusal::KeyInUse);
         }

@@ -101,7 +101,7 @@ macro_rules! refusals {
         ///
         /// A recurring job stores the sentence of its last refusal in its row
         /// (`arrays/schedule.rs`). The sentences of `IdReused`, `TooManyOpen`, `InsufficientFunds`,
-        /// `UnknownVolume`, `VolumeInUse`
+        /// `UnknownVolume`, `VolumeInUse`, those about members and suspensions,
         /// and the refusals of `PlaceOrder` therefore affect the state root, and may change only
         /// with new rules.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -451,6 +451,36 @@ refusals! {
         again later, or ask an administrator to raise it with `admin budgets`";
     UnfundedBudget = 334, "unfunded_budget", "the accounts without money have used up their common \
         budget; pay money into the account, or try again later";
+    // Refusals 340–359 concern members and closed networks.
+    KeyRevoked = 340, "key_revoked", "this delegated key was revoked; ask the team for a new one";
+    KeyExpired = 341, "key_expired", "this delegated key has expired; sign in again with `login \
+        --sso`, or ask the team to renew it";
+    BeyondRole(detail) = 342, "beyond_role", "this delegated key's role does not allow this";
+    OverBudget(detail) = 343, "over_budget", "this would exceed the daily budget of a delegated key";
+    SellerNotAllowed(detail) = 344, "seller_not_allowed", "this delegated key may pay only the \
+        sellers that `access list` shows";
+    MemberLimit(detail) = 345, "member_limit", "the job does not fit into its member's limits";
+    BadMember(detail) = 346, "bad_member", "the member's name, terms or keys are invalid";
+    MemberExists = 347, "member_exists", "the account already has a member of this name; choose \
+        another name, or change that member with `access update`";
+    UnknownMember = 348, "unknown_member", "the account has no member of this name; `access list` \
+        shows its members";
+    AccountSuspended = 349, "account_suspended", "the administrators have suspended this account";
+    NetworkClosed = 350, "network_closed", "this network is closed; sign in with `login --sso`, or \
+        ask an administrator to admit the account with `admin admit`";
+    MachineDrained = 351, "machine_drained", "the administrators have drained this machine, and \
+        only they can resume it";
+    NoOwnMachines = 352, "no_own_machines", "the account neither owns nor borrows a machine with \
+        enough memory for this job";
+}
+
+impl Refusal {
+    /// Drops the detail of a refusal that a member's terms have caused, before its sentence is stored.
+    pub(crate) fn without_member_detail(self) -> Self {
+        let plain = [Self::OverBudget, Self::SellerNotAllowed, Self::BadQuery]
+            .map(|of| of(Detail::default()));
+        plain.into_iter().find(|plain| *plain == self).unwrap_or(self)
+    }
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

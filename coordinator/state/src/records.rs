@@ -24,7 +24,7 @@ pub(crate) mod tree;
 
 pub use crate::rows::records::{RetiredTotals, RetirementPolicy};
 pub use append::block_id;
-pub use contents::{Content, contents};
+pub use contents::{Content, contents, usage};
 pub use machines::MACHINE_ABSENCE_MS;
 pub use recall::BadRecord;
 pub use tree::{Peaks, TILE_BYTES_MAX, TILE_RECORDS, Tile, leaf};

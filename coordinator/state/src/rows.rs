@@ -1,5 +1,7 @@
 //! The rows that the state stores, without the code that changes them. Changing a row's format
 //! changes every state root, and therefore needs a new rules version (`rules.rs`).
+pub(crate) mod access;
+pub(crate) mod accounting;
 pub(crate) mod accounts;
 pub(crate) mod admin;
 pub(crate) mod agreements;

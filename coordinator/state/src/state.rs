@@ -7,6 +7,8 @@
 
 use crate::storage::tables::Storage;
 use crate::{
+    access::tables::Access,
+    accounting::tables::Accounting,
     accounts::tables::Accounts,
     admin::tables::Administration,
     agreements::tables::Agreements,
@@ -37,6 +39,7 @@ use crate::{
     reliability::tables::Conducts,
     rewards::tables::RewardBooks,
     roots::tables::Epochs,
+    rows::access::{MemberNumber, OWN_KEY},
     rows::head::Head,
     stakes::tables::Stakes,
     steps::tables::Steps,
@@ -56,12 +59,26 @@ pub enum Signer {
     Machine(MachineId, AccountId),
     /// The signing key belongs to a coordinator.
     Node(NodeId),
+    /// The signing key is a valid delegated key of this account's member.
+    Delegate(AccountId, MemberNumber),
+}
+
+impl Signer {
+    /// Returns the account for which the key acts, and its member or [`OWN_KEY`]. The key of a machine or a
+    /// coordinator acts for none.
+    pub const fn member(self) -> Option<(AccountId, MemberNumber)> {
+        match self {
+            Signer::Account(account) => Some((account, OWN_KEY)),
+            Signer::Delegate(account, member) => Some((account, member)),
+            Signer::Machine(..) | Signer::Node(_) => None,
+        }
+    }
 }
 
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 202] = [
+const ORDER: [&str; 221] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -100,6 +117,10 @@ const ORDER: [&str; 202] = [
     "budgets", "state_usage", "unfunded_accounts", "budget_totals",
     "array_dependencies", "pool_hires", "retired_pay",
     "retired_machines", "retired_envelopes", "machine_sweep",
+    "members", "member_names", "teams", "newest_member", "job_attributions", "attributions", "refundable",
+    "membership", "suspended_accounts", "drained_machines",
+    "member_turns", "member_shares", "member_jobs", "loans_to_all", "derived_loans",
+    "in_house", "waiting_in_house", "usage", "usage_since",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -232,6 +253,8 @@ state! {
         timers: Timers,
         records: Records,
         budgets: BudgetTables,
+        access: Access,
+        accounting: Accounting,
     }
     parts {
         /// The log index, the ledger time and the global counters.

@@ -2,7 +2,7 @@
 //! of bucket URLs, and the price of storage. The ledger records only decisions. Each coordinator
 //! derives from them which of its artifacts it can remove.
 
-mod bills;
+pub(crate) mod bills;
 pub(crate) mod tables;
 pub(crate) mod volumes;
 
@@ -66,10 +66,20 @@ fn delete_job(
     check_owner(state, owner, job)?;
     state.closed_ms(job).ok_or(Refusal::JobOpen)?;
     if state.deletion(job.0).is_none() {
-        state.storage.deletions.insert(job.0, Deletion { owner, at_ms: ctx.now_ms });
-        ctx.event("job.deleted", job, format!("Account {owner} deleted the data of job {job}."));
+        record_deletion(state, ctx, (owner, job), &format!("Account {owner}"));
     }
     Ok(())
+}
+
+/// Records the deletion of an owner's closed job. `by` is the subject of the event's sentence.
+pub(crate) fn record_deletion(
+    state: &mut State,
+    ctx: &mut Context,
+    (owner, job): (AccountId, JobId),
+    by: &str,
+) {
+    state.storage.deletions.insert(job.0, Deletion { owner, at_ms: ctx.now_ms });
+    ctx.event("job.deleted", job, format!("{by} deleted the data of job {job}."));
 }
 
 fn renew_urls(

@@ -2,6 +2,7 @@
 //! must omit whatever may not be disclosed yet.
 
 use crate::{
+    access::lookups::KeyStatus,
     genesis::Genesis,
     ids::{AccountId, CampaignId, Hash, JobId, Key, MachineId, OfferId, OrderId, UnitId},
     money::Money,
@@ -54,8 +55,8 @@ impl State {
         self.head.burned()
     }
 
-    /// Returns the identity that signs with a key, or `None` if the key is unknown, was replaced,
-    /// or belongs to a revoked machine or a removed node.
+    /// Returns the identity that signs with a key, or `None` if the key is unknown, was replaced or
+    /// revoked, has expired, or belongs to a revoked machine or a removed node.
     pub fn key_role(&self, key: &Key) -> Option<Signer> {
         match self.accounts.keys().get(key)? {
             KeyOwner::Account(account, _) => Some(Signer::Account(*account)),
@@ -63,15 +64,21 @@ impl State {
                 let row = self.machines.get(machine).filter(|row| !row.revoked)?;
                 Some(Signer::Machine(row.id, row.owner))
             }
+            KeyOwner::Delegate(account, member) => {
+                let is_valid = matches!(self.key_status(*member, key), KeyStatus::Valid(_));
+                is_valid.then_some(Signer::Delegate(*account, *member))
+            }
             KeyOwner::Retired(_) => None,
             KeyOwner::Node(node) => self.is_member(*node).then_some(Signer::Node(*node)),
         }
     }
 
-    /// Returns the account that a key signs for, or signed for before it was replaced.
+    /// Returns the account that a key signs for, or signed for before it was replaced or revoked.
     pub fn account_of_key(&self, key: &Key) -> Option<AccountId> {
         match self.accounts.keys().get(key)? {
-            KeyOwner::Account(account, _) | KeyOwner::Retired(account) => Some(*account),
+            KeyOwner::Account(account, _)
+            | KeyOwner::Retired(account)
+            | KeyOwner::Delegate(account, _) => Some(*account),
             KeyOwner::Machine(_) | KeyOwner::Node(_) => None,
         }
     }

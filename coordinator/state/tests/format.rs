@@ -16,7 +16,7 @@ pub(crate) fn check(name: &str, golden: &str, now: &str) {
 }
 
 /// At least one example of each command, in order of field number.
-const COMMANDS: &[&str] = &[
+pub(crate) const COMMANDS: &[&str] = &[
     "create_account recovery=other",
     "faucet amount=5MAI",
     "transfer to=bob amount=1",
@@ -59,6 +59,7 @@ const COMMANDS: &[&str] = &[
     "attest_machine machine=m1 quality=network value=125000000",
     "rows unit=u",
     "finding unit=u shown=2 wrong=1 row=3",
+    "measure_network machine=m1 value=125000000",
     "rest machine=m1",
     "array away=default tasks=1000 cores=2 gpus_e2=50 resources=licence:1 open=1 every=0_3_*_*_* \
      urgent=1 grace=30 weight=5 or=4:100:2 per_machine=3 within=90 crashes=4 pinned=1 \
@@ -117,6 +118,8 @@ const COMMANDS: &[&str] = &[
     "grant_keys job=j keys=m1",
     "confirm_machine machine=m1",
     "recall job=j proof=example",
+    "access name=ci budget=1MAI lasts=+1h sellers=bob cores=4 gpus=1 weight=2",
+    "revoke_access name=ci keeps=1",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -145,6 +148,13 @@ const ACTIONS: &[&str] = &[
     "storage_price amount=5MAI",
     "retirement after=60 count=2 bytes=4096",
     "budgets total=65536 account=1 log=2 unfunded=3 unfunded_log=4 funded=5MAI",
+    "suspend of=alice",
+    "admit of=alice,bob",
+    "close",
+    "cancel jobs=j",
+    "drain machine=m1",
+    "erase jobs=j volumes=v",
+    "portal url=https://portal.example.org",
 ];
 
 #[test]

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, unreachable_pub)]
 
 mod cheating;
-mod cluster;
+pub(crate) mod cluster;
 mod disputes;
 mod failures;
 mod owners;

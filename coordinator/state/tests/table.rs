@@ -18,6 +18,7 @@ macro_rules! scenarios {
 }
 
 scenarios![
+    access,
     accounts,
     agreements,
     administration,
@@ -77,7 +78,10 @@ scenarios![
     linked,
     locked,
     machines,
+    member_budgets,
+    member_limits,
     membership,
+    oversight,
     replacement,
     memory,
     minimum_balance,

@@ -383,6 +383,7 @@ fn submissions_are_checked() {
             query: Default::default(),
         };
         Kind::SubmitTraining(v1::SubmitTraining {
+            in_house: false,
             trust: None,
             name: name.into(),
             verifier_query: String::new(),

@@ -273,6 +273,7 @@ fn training(name: &str) -> Kind {
         query: Default::default(),
     };
     Kind::SubmitTraining(SubmitTraining {
+        in_house: false,
         trust: None,
         name: name.to_owned(),
         verifier_query: String::new(),

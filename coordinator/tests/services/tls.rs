@@ -164,7 +164,7 @@ impl Cluster {
     /// Submits commands to the leader, starting the search for it at any coordinator.
     async fn submit(&self, signer: &Signer, kinds: Vec<Kind>) -> Vec<u8> {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        let payload = Batch { commands, linked: false }.encode_to_vec();
+        let payload = Batch { commands, linked: false, project: String::new() }.encode_to_vec();
         let envelope =
             signer.seal(self.id, COMMANDS, random().unwrap(), now_ms() + 60_000, payload);
         let dialer = self.anonymous_client();

@@ -37,6 +37,12 @@ impl<'a> ModelJob<'a> {
         job.state == "cancelled" && program.is_some_and(|of| of.kind == Work::Serving.kind())
     }
 
+    /// Returns whether machines of the answering machine's own owner may have confirmed answers. The ledger elects
+    /// them only in a job that waits for no rented verifier.
+    pub fn is_checked_in_house(self) -> bool {
+        self.checks.equal > 0 && self.checks.terms.is_some_and(|terms| terms.verifier_wait_s == 0)
+    }
+
     /// Summarises the checks, as in `8 sampled, 6 equal, 2 unchecked`.
     pub fn checks_text(self) -> String {
         let v1::VerificationSummary { checks, equal, open, unchecked, .. } = *self.checks;
@@ -45,9 +51,10 @@ impl<'a> ModelJob<'a> {
             1 => Some(format!("1 machine {verdict}")),
             count => Some(format!("{count} machines {verdict}")),
         };
+        let place = if self.is_checked_in_house() { " in-house" } else { "" };
         let parts = [
             Some(format!("{checks} sampled")),
-            (checks > 0).then(|| format!("{equal} equal")),
+            (checks > 0).then(|| format!("{equal} equal{place}")),
             (open > 0).then(|| format!("{open} open")),
             (unchecked > 0).then(|| format!("{unchecked} unchecked")),
             machines(&self.checks.rejected, "rejected"),
@@ -60,7 +67,7 @@ impl<'a> ModelJob<'a> {
     /// samples an answer of a batch.
     pub fn checks_json(self) -> Value {
         let ids = |ids: &[Vec<u8>]| ids.iter().map(hex::encode).collect::<Value>();
-        json!({
+        let mut value = json!({
             "share": f64::from(self.checks.terms.unwrap_or_default().share_e6) / 1e6,
             "checks": self.checks.checks,
             "equal": self.checks.equal,
@@ -70,7 +77,11 @@ impl<'a> ModelJob<'a> {
             "rejected": ids(&self.checks.rejected),
             "disputed": ids(&self.checks.disputed),
             "cpu_s": self.checks.cpu_us as f64 / 1e6,
-        })
+        });
+        if self.is_checked_in_house() {
+            value["in_house"] = true.into();
+        }
+        value
     }
 }
 

@@ -53,10 +53,13 @@ fn common_fields(job: &v1::Job) -> Value {
     let array = job.array.as_ref().map(
         |array| json!({ "tasks": array.tasks, "done": array.done, "failed": array.failed, "leased": array.leased }),
     );
+    let in_house = if job.in_house { json!({ "in_house": true }) } else { json!({}) };
     let fields = json!({
         "id": id,
         "job": id,
         "owner": hex::encode(&job.owner),
+        "member": job.member,
+        "project": job.project,
         "name": job.name,
         "state": job.state,
         "reason": job.reason,
@@ -87,6 +90,7 @@ fn common_fields(job: &v1::Job) -> Value {
         .then(|| json!({ "rollback_rounds": job.rollback_rounds }));
     merge([
         fields,
+        in_house,
         deleted,
         rollbacks.unwrap_or_default(),
         trust.unwrap_or_default(),

@@ -24,10 +24,11 @@ mod pool;
 mod progress;
 mod receipt;
 mod rental_end;
+mod usage;
 mod verified;
 mod workspace;
 
-pub use account::account;
+pub use account::{account, member, member_expiry_ms};
 pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{age, list, mai, sorted, steps_before, ut};
 pub use disputes::{
@@ -46,6 +47,7 @@ pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use receipt::signed_receipt_fields;
 pub use rental_end::{next_rental_end, shutdown_margin_s};
+pub use usage::UsageReport;
 pub use verified::VerifiedJob;
 pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings, unsaved_ms};
 

@@ -30,6 +30,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "shares_inputs": of.shares_inputs,
             "encryption": of.encryption,
             "marked_answers": of.marked_answers,
+            "delegated_keys": of.delegated_keys,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

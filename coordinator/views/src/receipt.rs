@@ -21,6 +21,7 @@ const COMMON: Fields = &[
 ];
 const TRAINING: Fields = &[
     ("escrow", &[]),
+    ("in_house", &[]),
     ("dataset", &[]),
     ("model", &[]),
     ("accuracy", &[]),

@@ -11,11 +11,12 @@ use matrixai_proto::{
 };
 use matrixai_protocol::{
     Hash,
+    access::delegation_consent,
     ids::{account_id, machine_id},
 };
 use prost::Message;
 use ring::signature::{ED25519, UnparsedPublicKey};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the signer and the commands of an envelope, if its signature is valid for this cluster.
 fn signed_commands(cluster: &Hash, encoded: &[u8]) -> Option<(Vec<u8>, Vec<Kind>)> {
@@ -106,6 +107,55 @@ impl AccountKeys {
             self.contains(&signer) && commands.iter().any(names_it)
         })
     }
+}
+
+/// Returns whether a key has signed that it acts for an account.
+pub fn has_consented(cluster: &Hash, account: &[u8], key: &v1::DelegatedKey) -> bool {
+    UnparsedPublicKey::new(&ED25519, &key.key)
+        .verify(&delegation_consent(cluster, account), &key.possession)
+        .is_ok()
+}
+
+/// What a delegated key was granted.
+#[derive(Debug, Clone, Copy)]
+pub struct Delegation {
+    /// Whether the key may submit jobs.
+    pub submits: bool,
+    /// The ledger time at which the key expires, in ms, or `u64::MAX`.
+    pub expires_ms: u64,
+}
+
+/// Returns the keys that these envelopes delegate, as far as their signatures lead back to a key that `is_owner`.
+/// Signatures cannot show that a key has not been revoked since.
+pub fn delegations(
+    cluster: &Hash,
+    is_owner: impl Fn(&[u8]) -> bool,
+    envelopes: &[Vec<u8>],
+) -> BTreeMap<Vec<u8>, Delegation> {
+    let mut waiting: Vec<_> =
+        envelopes.iter().filter_map(|of| signed_commands(cluster, of)).collect();
+    let (mut found, mut admins) = (BTreeMap::<Vec<u8>, Delegation>::new(), BTreeSet::new());
+    while let Some(at) = waiting.iter().position(|(key, _)| is_owner(key) || admins.contains(key)) {
+        for command in waiting.swap_remove(at).1 {
+            let Kind::GrantAccess(grant) = command else { continue };
+            let role = grant.terms.unwrap_or_default().role;
+            for key in grant.keys {
+                if role == "admin" {
+                    admins.insert(key.key.clone());
+                }
+                // A chain can have several grants of one key, and the envelopes have no order.
+                let known =
+                    found.entry(key.key).or_insert(Delegation { submits: false, expires_ms: 0 });
+                known.submits |= matches!(role.as_str(), "submit" | "admin");
+                known.expires_ms = known.expires_ms.max(if key.expires_ms == 0 {
+                    u64::MAX
+                } else {
+                    key.expires_ms
+                });
+            }
+        }
+    }
+    found
 }
 
 /// Seals a key that is being replaced to its successor, for `RotateKey.former_key`. The successor is also the

@@ -205,7 +205,11 @@ fn standard_input_cannot_be_moved_or_cut_and_streams_need_the_key() {
 }
 
 fn signed(by: u8, command: Kind) -> Vec<u8> {
-    let batch = v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false };
+    let batch = v1::Batch {
+        project: String::new(),
+        commands: vec![v1::Command { kind: Some(command) }],
+        linked: false,
+    };
     signer(by).seal(CLUSTER, COMMANDS, [0; 16], 0, batch.encode_to_vec()).encode_to_vec()
 }
 

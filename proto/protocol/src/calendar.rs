@@ -3,6 +3,11 @@
 /// The length of a day, in milliseconds.
 pub const DAY_MS: u64 = 86_400_000;
 
+/// Returns the UTC day of a time in ms since the Unix epoch, counted from 1970-01-01.
+pub fn day_of(ms: u64) -> u32 {
+    u32::try_from(ms / DAY_MS).unwrap_or(u32::MAX)
+}
+
 /// The skew between ledger time and a wall clock, in milliseconds, above which the operator is
 /// warned.
 pub const SKEW_MS_MAX: u64 = 60_000;

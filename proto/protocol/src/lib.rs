@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]
 
+pub mod access;
 pub mod array;
 pub mod beacon;
 pub mod blocks;

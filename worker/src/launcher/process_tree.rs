@@ -68,22 +68,38 @@ fn reap(child: Pid, status: &mut Option<ExitStatus>) -> bool {
     }
 }
 
-/// Kills a child, its process group and all other descendants. Returns the child's exit status and
-/// the peak memory in KiB of it or any child that it waited for. The peak is at least the
-/// launcher's own size, because the child was forked from it.
+/// What a process has used, together with the children that it has waited for.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct ResourceUsage {
+    /// The peak memory in KiB. It is at least the launcher's own size, because the process was forked from it.
+    pub(super) peak_kib: u64,
+    pub(super) cpu_time: Duration,
+}
+
+impl ResourceUsage {
+    /// Reaps a process if it has exited, adds what it has used, and returns its exit status.
+    pub(super) fn collect(&mut self, process: &mut Child) -> Option<ExitStatus> {
+        let ended = process.try_wait4().ok()??;
+        self.peak_kib = self.peak_kib.max(ended.rusage.maxrss >> 10);
+        self.cpu_time = ended.rusage.utime + ended.rusage.stime;
+        Some(ended.status)
+    }
+}
+
+/// Kills a child, its process group and all other descendants. Returns the child's exit status,
+/// and adds what it has used to `used`.
 pub(super) fn kill_tree(
     process: &mut Child,
     child: Pid,
     mut status: Option<ExitStatus>,
-) -> (Option<ExitStatus>, u64) {
+    used: &mut ResourceUsage,
+) -> Option<ExitStatus> {
     // Ignore the error if the process group is already gone.
     kill_process_group(child, Signal::KILL).ok();
-    let mut peak_kib = 0;
     if status.is_none()
         && waitid(WaitId::Pid(child), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).is_ok()
-        && let Ok(Some(used)) = process.try_wait4()
     {
-        (status, peak_kib) = (Some(used.status), used.rusage.maxrss >> 10);
+        status = used.collect(process);
     }
     while status.is_none() {
         match wait(WaitOptions::empty()) {
@@ -103,7 +119,7 @@ pub(super) fn kill_tree(
             wait(WaitOptions::empty()).ok();
         }
     }
-    (status, peak_kib)
+    status
 }
 
 /// Returns the memory in KiB of a process and its living descendants, or 0 if unknown. The result

@@ -37,7 +37,6 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
-use wait4::Wait4 as _;
 
 /// The final outcomes of a task, ordered by their numbers in a chunk's hash.
 pub(crate) const FINAL_OUTCOMES: [&str; 5] =
@@ -103,7 +102,7 @@ pub(super) struct TaskExecutor {
 struct ProcessResult {
     status: Option<ExitStatus>,
     termination: Termination,
-    peak_kib: u64,
+    used: process_tree::ResourceUsage,
 }
 
 impl TaskExecutor {
@@ -197,7 +196,7 @@ impl TaskExecutor {
         let (stderr, stderr_bytes, all_stderr) = self.stderr.take();
         let (end, code) = end(&ended);
         let ran_us = micros(start.elapsed());
-        let peak_kib = ended.peak_kib;
+        let (peak_kib, cpu_us) = (ended.used.peak_kib, micros(ended.used.cpu_time));
         Ok(TaskRecord {
             end: end.to_owned(),
             code,
@@ -207,6 +206,7 @@ impl TaskExecutor {
             stderr,
             stderr_bytes,
             peak_kib,
+            cpu_us,
             outputs,
             all_stdout,
             all_stderr,
@@ -325,8 +325,8 @@ impl TaskExecutor {
         let poll_interval =
             if pidfd.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_PIDFD };
         let started = Instant::now();
-        let (mut status, mut peak_kib, mut termination) =
-            (None, 0, Termination::new(child, limit, grace));
+        let (mut status, mut used, mut termination) =
+            (None, process_tree::ResourceUsage::default(), Termination::new(child, limit, grace));
         let mut next_poll = Instant::now() + poll_interval.min(FIRST_POLL_DELAY);
         let (mut next_report, mut reported_bytes, mut prompted) =
             (started + FIRST_REPORT_DELAY, 0, started);
@@ -366,7 +366,7 @@ impl TaskExecutor {
             if self.stdin.feed() {
                 let input_request = TaskRecord { end: WANTS_INPUT.to_owned(), ..record.clone() };
                 if let Err(error) = records.push(&input_request).and_then(|()| records.send()) {
-                    process_tree::kill_tree(process, child, status);
+                    process_tree::kill_tree(process, child, status, &mut used);
                     return Err(error);
                 }
             }
@@ -407,14 +407,14 @@ impl TaskExecutor {
                 records.send_if_due(Instant::now())
             };
             if sent.is_err() {
-                process_tree::kill_tree(process, child, status);
+                process_tree::kill_tree(process, child, status, &mut used);
                 sent?;
             }
             if exited && !termination.has_started() {
                 break;
             }
-            if exited && let Ok(Some(used)) = process.try_wait4() {
-                (status, peak_kib) = (Some(used.status), peak_kib.max(used.rusage.maxrss >> 10));
+            if exited {
+                status = used.collect(process);
             }
             if out {
                 self.stdout.read();
@@ -427,7 +427,7 @@ impl TaskExecutor {
                 (reported_bytes, next_report) =
                     (written, Instant::now() + prompted.elapsed().min(REPORT_INTERVAL));
                 if let Err(error) = records.push(&self.interim_record(record)) {
-                    process_tree::kill_tree(process, child, status);
+                    process_tree::kill_tree(process, child, status, &mut used);
                     return Err(error);
                 }
             }
@@ -438,12 +438,12 @@ impl TaskExecutor {
                         let handed_back =
                             TaskRecord { end: HANDED_BACK.to_owned(), ..initial_record(&queued) };
                         if let Err(error) = records.push(&handed_back) {
-                            process_tree::kill_tree(process, child, status);
+                            process_tree::kill_tree(process, child, status, &mut used);
                             return Err(error);
                         }
                     }
                 }
-                peak_kib = peak_kib.max(process_tree::memory_kib(child));
+                used.peak_kib = used.peak_kib.max(process_tree::memory_kib(child));
                 process_tree::reap_orphans(child);
                 self.interactive.iter_mut().for_each(|task| task.check(Instant::now()));
             }
@@ -451,10 +451,10 @@ impl TaskExecutor {
         if self.container.is_some() {
             contained::kill_all();
         }
-        let (status, used_kib) = process_tree::kill_tree(process, child, status);
+        let status = process_tree::kill_tree(process, child, status, &mut used);
         self.stdout.read_rest();
         self.stderr.read_rest();
-        Ok(ProcessResult { status, termination, peak_kib: peak_kib.max(used_kib) })
+        Ok(ProcessResult { status, termination, used })
     }
 
     /// Returns an interim record with a running task's output so far.

@@ -1,10 +1,11 @@
 //! Metrics of this machine's earnings according to the ledger. The worker fetches them from a
 //! coordinator's public API when it is scraped, and bases no decision on them.
 
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, market_client::MarketClient};
 use matrixai_telemetry::MetricsPage;
 use std::time::{Duration, Instant};
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 /// The minimum time between two queries, however often the endpoint is scraped.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ pub(super) struct Earnings {
 }
 
 impl Earnings {
-    pub(super) async fn refresh(&mut self, channel: &Channel, machine: [u8; 20]) {
+    pub(super) async fn refresh(&mut self, channel: &MemberChannel, machine: [u8; 20]) {
         if self.queried_at.is_some_and(|at| at.elapsed() < QUERY_INTERVAL) {
             return;
         }
@@ -46,7 +47,7 @@ impl Earnings {
         }
     }
 
-    async fn query(&mut self, channel: &Channel, machine: [u8; 20]) -> Result<(), Status> {
+    async fn query(&mut self, channel: &MemberChannel, machine: [u8; 20]) -> Result<(), Status> {
         let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
         self.machine =
             MarketClient::new(channel.clone()).explain_machine(request).await?.into_inner();

@@ -33,6 +33,7 @@ use matrixai_protocol::{
     Hash, drilling::Kernel, ids::machine_id, language::ModelFile, sha256, spec::TrainingSpec,
 };
 use matrixai_training::{Context, dataset::Dataset, weights::Weights};
+use std::sync::atomic::AtomicBool;
 use std::{
     fmt,
     sync::{Arc, Mutex, PoisonError},
@@ -91,6 +92,8 @@ pub(crate) struct RunnerEnv {
     pub(crate) own_share: f64,
     pub(crate) next_own_unit_at: tokio::sync::watch::Sender<tokio::time::Instant>,
     pub(crate) block_check: Option<NewBlockCheck>,
+    /// Whether the cluster's rules know the CPU time in reports. Earlier ones refuse unknown fields.
+    pub(crate) reports_cpu_time: AtomicBool,
 }
 
 impl fmt::Debug for RunnerEnv {

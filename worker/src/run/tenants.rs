@@ -99,6 +99,10 @@ impl Tenants {
         let (job, id, retention) = match task {
             Task::Array(array) => of_array(array),
             Task::Rerun(rerun) => of_array(&rerun.array),
+            // A machine that checks the answers of its own account's job is not rented.
+            Task::CheckAnswer(task) if task.agreement == [0; 20] => {
+                (task.job, task.owner, Retention::Open)
+            }
             Task::CheckAnswer(task) => (task.job, task.owner, Retention::Rent(task.agreement)),
             Task::Dispute(task) => match (&task.training, task.agreement) {
                 (Some(_), _) => training(task.job),

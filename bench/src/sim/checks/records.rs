@@ -142,8 +142,8 @@ impl RecordChecker {
         let kind = record.kind();
         let is_expected = match kind {
             RecordKind::Unspecified => false,
-            // A machine that returns can retire again.
-            RecordKind::Machine => true,
+            // A machine that returns can retire again, and the usage records of one day add up.
+            RecordKind::Machine | RecordKind::Usage => true,
             RecordKind::Part => self.records.last().is_some_and(|(_, of)| of.id == record.id),
             RecordKind::Amendment => self.subjects.contains(&(RecordKind::Job, record.id.clone())),
             RecordKind::Job

@@ -341,6 +341,7 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
             salt: hash(),
         }),
         Task::Array { job, attempt, first, end, .. } => Kind::BlocksDone(v1::BlocksDone {
+            cpu_us: 0,
             tokens: 0,
             fuel: None,
             job: job.0.to_vec(),

@@ -144,6 +144,7 @@ impl Secrets {
                     .chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
                     let mut done = v1::BlocksDone {
+                        cpu_us: 0,
                         fuel: None,
                         tokens: 0,
                         job: array.job.to_vec(),

@@ -47,7 +47,7 @@ impl World {
     /// Sends a command to the leader, unless the same key has just sent it.
     pub(super) fn submit_once(&mut self, view: &State, leader: u64, key: Key, command: Kind) {
         let commands = vec![v1::Command { kind: Some(command) }];
-        let payload = v1::Batch { commands, linked: false }.encode_to_vec();
+        let payload = v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec();
         if *self.submitted.entry((key, payload.clone())).or_insert(self.now) != self.now {
             return;
         }

@@ -2,7 +2,7 @@
 
 use super::{indices::encode_indices, lines, prepare::PreparedArray, records::succeeded};
 use crate::encryption::TrustedOwner;
-use crate::{Client, Error, JobState, Notice, Result, ask};
+use crate::{Client, Error, JobState, Notice, Result, access::is_submitter, ask};
 use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{convert::BadMessage, envelope::Signer, v1};
 use matrixai_protocol::sha256;
@@ -27,7 +27,17 @@ impl Client {
             ));
         };
         super::refuse_model_job(array, "its tasks cannot be retried on their own")?;
-        self.check_repeatable(job, &self.own_account(signer).await?).await?;
+        let (account, member) = self.own_membership(signer).await;
+        // The retry would not get that job's secrets.
+        if account == job.owner
+            && member.is_some_and(|of| is_submitter(&of) && of.name != job.member)
+        {
+            return Err(Error::refused(
+                "only the member that has submitted a job, and the team's admins, can retry it",
+            )
+            .named("beyond_role"));
+        }
+        self.check_repeatable(job, &account).await?;
         crate::storage::refuse_deleted(job)?;
         let positions = unsuccessful(self, job, array.tasks).await?;
         if positions.is_empty() {

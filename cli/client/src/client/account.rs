@@ -1,7 +1,7 @@
 //! Finds the account that a key signs for.
 
 use crate::{Client, Result};
-use matrixai_proto::envelope::Signer;
+use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::ids::account_id;
 
 impl Client {
@@ -12,11 +12,16 @@ impl Client {
     /// No error is returned at present. If the account cannot be read, its id is derived from the
     /// key.
     pub async fn own_account(&self, signer: &Signer) -> Result<Vec<u8>> {
+        Ok(self.own_membership(signer).await.0)
+    }
+
+    /// Returns what [`Self::own_account`] does, and the key's member if the key is a delegated one.
+    pub async fn own_membership(&self, signer: &Signer) -> (Vec<u8>, Option<v1::Member>) {
         let key = signer.public_key();
         match self.account(&key).await {
-            Ok(account) => Ok(account.id),
+            Ok(account) => (account.id, account.member),
             // The account has not been opened yet, but it may already have received payments.
-            Err(_) => Ok(account_id(&self.cluster_id(), &key).to_vec()),
+            Err(_) => (account_id(&self.cluster_id(), &key).to_vec(), None),
         }
     }
 }

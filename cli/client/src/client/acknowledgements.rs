@@ -4,6 +4,7 @@
 use super::{CALL_TIMEOUT, Client, rpc::MESSAGE_BYTES_MAX};
 use crate::Notice;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     v1::{self, cluster_client::ClusterClient, witness_client::WitnessClient},
     witness::check_acknowledgement,
@@ -12,7 +13,6 @@ use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{fs::OpenOptions, io::Write as _, path::PathBuf};
-use tonic::transport::Channel;
 
 /// One line of the file in which the client saves coordinators' signed acknowledgements of its
 /// commands.
@@ -32,11 +32,11 @@ pub struct AcknowledgementLine {
 /// # Errors
 /// Returns the reason if the coordinator refuses or does not answer in time.
 pub async fn request_acknowledgement(
-    channel: &Channel,
+    channel: &(impl Into<MemberChannel> + Clone),
     request: v1::AcknowledgeRequest,
 ) -> Result<v1::Acknowledgement, String> {
     let mut witness =
-        WitnessClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        WitnessClient::new(channel.clone().into()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let answer = tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request))
         .await
         .map_err(|late| late.to_string())?;
@@ -90,7 +90,9 @@ impl Client {
         });
         let genesis = genesis.await.ok().flatten().unwrap_or_default().genesis;
         let listed = self.read_once(async |channel| {
-            WitnessClient::new(channel).list_handovers(v1::ListHandoversRequest {}).await
+            WitnessClient::new(self.member_channel(&channel))
+                .list_handovers(v1::ListHandoversRequest {})
+                .await
         });
         let handovers = listed.await.ok().flatten().unwrap_or_default().handovers;
         let ours = cluster_id(&genesis) == self.cluster_id;
@@ -123,8 +125,9 @@ impl Client {
             (v1::AcknowledgeRequest { index, key, command_id }, String::new());
         let (keys, mut unproven) = (self.provable_keys().await, None);
         for (address, channel) in self.coordinators() {
-            let signed =
-                request_acknowledgement(channel, request.clone()).await.and_then(|signed| {
+            let signed = request_acknowledgement(&self.member_channel(channel), request.clone())
+                .await
+                .and_then(|signed| {
                     let same = check_acknowledgement(&self.cluster_id, &signed)?.index == index
                         && signed.decision.as_ref() == Some(&expected);
                     if same {

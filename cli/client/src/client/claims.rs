@@ -1,10 +1,11 @@
 //! Signing of envelopes and read claims. The ledger time is cached, so that a claim for a private
 //! read needs no extra RPC.
 
-use super::{Client, EXPIRY_MS};
+use super::{Client, EXPIRY_MS, rpc::key_refusal};
 use crate::{Error, Result};
 use matrixai_proto::{
     envelope::{self, Signer},
+    membership::Membership,
     v1,
 };
 use prost::Message as _;
@@ -35,8 +36,16 @@ impl CachedLedgerTime {
 }
 
 impl Client {
-    /// Sets the key whose account is used to read private data.
-    pub fn with_reader(mut self, signer: &Signer) -> Self {
+    /// Sets the key whose account is used to read private data, and anything in a closed network.
+    pub fn with_reader(self, signer: &Signer) -> Self {
+        self.with_recovery_key(signer, &[])
+    }
+
+    /// Lets the recovery key of an account read in a closed network.
+    pub fn with_recovery_key(mut self, signer: &Signer, account: &[u8]) -> Self {
+        // Clones of this client keep their own reader.
+        self.membership = Membership::default();
+        self.membership.set(signer, self.cluster_id, account);
         self.reader = Signer::from_seed(*signer.seed()).ok().map(Arc::new);
         self
     }
@@ -80,7 +89,9 @@ impl Client {
     pub(crate) fn denial(&self, status: &Status) -> Error {
         let keyless =
             if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
-        Error::refused(status.message()).with_hint(keyless).named("permission_denied")
+        key_refusal(status).unwrap_or_else(|| {
+            Error::refused(status.message()).with_hint(keyless).named("permission_denied")
+        })
     }
 
     /// Checks that the cluster keeps the contents of a vault private. An older coordinator ignores

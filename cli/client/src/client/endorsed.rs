@@ -171,8 +171,8 @@ impl Client {
         channel: Channel,
         request: &EndorseRequest,
     ) -> Result<Response<Endorsed>, Status> {
-        let mut witness =
-            WitnessClient::new(channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX);
+        let mut witness = WitnessClient::new(self.member_channel(&channel))
+            .max_decoding_message_size(REPLY_BYTES_MAX);
         let transient = |status: Status| {
             if is_transient(&status) { status } else { Status::unavailable(status.message()) }
         };

@@ -21,6 +21,15 @@ pub const LINKED_REFUSED: &str = "linked_refused";
 /// The name of the refusal that the cluster gives to a signed envelope that arrived after its
 /// expiry time.
 pub const EXPIRED: &str = "expired";
+/// The refusals that concern a key, and that reads get too.
+const KEY_REFUSALS: [&str; 6] = [
+    "key_revoked",
+    "key_expired",
+    "key_retired",
+    "beyond_role",
+    "account_suspended",
+    "network_closed",
+];
 /// The size of the largest envelope that is printed for `matrixai resend`.
 const RESENT_BYTES_MAX: usize = 4_096;
 /// The gRPC metadata key under which a follower names the leader.
@@ -66,11 +75,32 @@ pub fn refusal(outcome: &v1::Outcome) -> Error {
             ": `account show` prints your balance, and on a test network `faucet` adds to it"
         }
         "unknown_signer" => ": `account new` opens an account for this key",
+        "over_budget" => ": `account show` prints what is left of today's budget",
         _ => "",
     };
     Error::refused(format!("refused ({}): {}", outcome.name, outcome.detail))
         .with_hint(hint)
         .named(outcome.name.clone())
+}
+
+/// Returns whether an error says that the caller's key may not do this, which no retry would change.
+pub fn is_denied(error: &Error) -> bool {
+    error.name() == "permission_denied" || KEY_REFUSALS.contains(&error.name())
+}
+
+/// Converts the status of a read that was denied because of its key into the error that a command would get.
+pub(crate) fn key_refusal(status: &Status) -> Option<Error> {
+    let is_denied =
+        matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied);
+    let (name, detail) = status
+        .message()
+        .split_once(": ")
+        .filter(|(name, _)| is_denied && KEY_REFUSALS.contains(name))?;
+    Some(refusal(&v1::Outcome {
+        name: name.to_owned(),
+        detail: detail.to_owned(),
+        ..Default::default()
+    }))
 }
 
 pub(super) fn leader_of(status: &Status) -> Option<String> {
@@ -127,6 +157,9 @@ pub fn refused(status: &Status) -> Error {
             cluster's CA certificate, and the address must be a host named in the server's \
             certificate",
         );
+    }
+    if let Some(error) = key_refusal(status) {
+        return error;
     }
     let message = match status.code() {
         // The coordinator's message already says which argument is invalid.

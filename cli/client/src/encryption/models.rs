@@ -50,20 +50,16 @@ impl TrustOptions {
         if self.encrypts() { "job".to_owned() } else { plain }
     }
 
-    /// Checks the options of a training that rents its machines, without a cluster.
+    /// Checks the options of a training, without a cluster.
     ///
     /// # Errors
-    /// Fails if an owner is malformed, if the job is public, or if no machine could be rented.
+    /// Fails if an owner is malformed, or if the job is public.
     pub fn check_training(&self, is_public: bool) -> Result<()> {
         self.owners()?;
         if self.encrypts() && is_public {
             return Err(Error::usage(
                 "--trust cannot be combined with --public, because everybody reads a public job",
             ));
-        }
-        if self.is_only_self() {
-            return Err(Error::usage("this training rents the machines of other owners, so `--trust self` leaves it none")
-                .with_hint(": name two owners to rent from. Your own machines can train a LoRA adapter, and `train --here` any language model"));
         }
         Ok(())
     }
@@ -144,6 +140,18 @@ impl ModelEncryption {
             "you and {}, for whose {machines} the job is encrypted; {disputes}",
             count(self.counts.0, "trusted owner")
         )
+    }
+
+    /// Describes the readers of an in-house job, for its plan.
+    pub fn in_house_readers_text(&self) -> String {
+        let machines = count(self.counts.1, "machine");
+        match self.owners.iter().all(TrustedOwner::is_self) {
+            true => format!("only you: the job is encrypted for {machines} of your own"),
+            false => format!(
+                "you and {}, for whose {machines} the job is encrypted",
+                count(self.counts.0, "trusted owner")
+            ),
+        }
     }
 
     /// Returns whether the trusted machines have the two owners that a check needs.

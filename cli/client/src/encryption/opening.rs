@@ -37,7 +37,10 @@ impl Client {
         }
         let job = self.job(id).await?;
         let (opened, sender) = self.trusted_key(job.encryption()).await?;
-        if !opened.1 && !self.account_keys(&job.owner, &job.owner).await?.contains(&sender) {
+        if !opened.1
+            && !self.account_keys(&job.owner, &job.owner).await?.contains(&sender)
+            && !self.has_delegated(&job.owner, &sender).await?
+        {
             return Err(Error::refused(
                 "the job's key was not sealed by a key that provably belongs to its owner",
             )
@@ -99,7 +102,7 @@ impl Client {
         let found = own().find_map(|key| {
             Some((key, sealed.iter().find(|of| of.recipient == key.public_key())?))
         });
-        let (key, sealed) = found.ok_or_else(|| missing(if what == "job" { ": another account's job needs its owner's `matrixai job share`, and a recovered account has lost the keys from before its recovery" } else { ": a recovered account has lost the keys from before its recovery" }))?;
+        let (key, sealed) = found.ok_or_else(|| missing(if what == "job" { ": only the key that has submitted it and the account's own key can, another account needs `matrixai job share`, and a recovered account has lost the keys from before its recovery" } else { ": only the key that has created it can, and a recovered account has lost the keys from before its recovery" }))?;
         let is_own = own().any(|key| sealed.sender == key.public_key());
         Ok(((Cipher::new(open_secret(sealed, purpose, key)?), is_own), sealed.sender.clone()))
     }

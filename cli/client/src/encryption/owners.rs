@@ -1,6 +1,6 @@
 //! Finds the machines of the owners that a job trusts, verifies their keys, and seals keys to them and to readers.
 
-use crate::market::all_of;
+use crate::query::all_of;
 use crate::{
     ask,
     client::{Client, rpc::refusal},
@@ -91,6 +91,8 @@ pub fn trust_or_default(given: &[String], default: &[String], is_public: bool) -
 pub(crate) struct TrustedMachines {
     pub(crate) owners: Vec<Vec<u8>>,
     pub(crate) keys: Vec<Vec<u8>>,
+    /// The verified key of the team whose member submits the job. The team can read all its members' jobs.
+    team_key: Option<Vec<u8>>,
 }
 
 impl TrustedMachines {
@@ -126,7 +128,9 @@ impl Client {
         signer: &Signer,
         mut machines: TrustedMachines,
     ) -> v1::Trust {
-        machines.keys.insert(0, signer.public_key().into());
+        machines
+            .keys
+            .splice(..0, [signer.public_key().into()].into_iter().chain(machines.team_key));
         machines.keys.truncate(KEYS_PER_COMMAND_MAX);
         v1::Trust {
             owners: machines.owners,
@@ -147,14 +151,14 @@ impl Client {
         ask!(self, witness_client::WitnessClient.get_ownership, request)
     }
 
-    pub(super) async fn key_changes(&self, account: &[u8]) -> Result<Vec<Vec<u8>>> {
+    pub(crate) async fn key_changes(&self, account: &[u8]) -> Result<Vec<Vec<u8>>> {
         Ok(self
             .ownership(v1::GetOwnershipRequest { account: account.into(), ..Default::default() })
             .await?
             .key_changes)
     }
 
-    pub(super) async fn account_keys(&self, anchor: &[u8], account: &[u8]) -> Result<AccountKeys> {
+    pub(crate) async fn account_keys(&self, anchor: &[u8], account: &[u8]) -> Result<AccountKeys> {
         Ok(AccountKeys::verify(
             &self.cluster_id(),
             anchor,
@@ -173,6 +177,10 @@ impl Client {
             let account = self.account(&owner.0).await?.id;
             let keys = self.account_keys(&owner.0, &account).await?;
             return Ok((account, keys));
+        }
+        if let Some(team) = self.team_of(signer).await? {
+            let keys = self.account_keys(&team.id, &team.id).await?;
+            return Ok((team.id, keys));
         }
         let (account, cluster, own_key) =
             (self.own_account(signer).await?, self.cluster_id(), signer.public_key());
@@ -236,8 +244,21 @@ impl Client {
         machines.sort_by_key(|machine| !machine.online);
         Ok(TrustedMachines {
             owners: accounts,
+            team_key: self.team_key(signer).await?,
             keys: machines.into_iter().take(KEY_HOLDERS_MAX).map(|machine| machine.key).collect(),
         })
+    }
+
+    /// Returns the current key of the account for which a delegated key acts.
+    async fn team_key(&self, signer: &Signer) -> Result<Option<Vec<u8>>> {
+        let Some(team) = self.team_of(signer).await? else { return Ok(None) };
+        if !self.account_keys(&team.id, &team.id).await?.contains(&team.key) {
+            return Err(Error::refused(
+                "the coordinators name a key for your team that it has not signed",
+            )
+            .named("tampered"));
+        }
+        Ok(Some(team.key))
     }
 
     /// Seals a job's key to these public keys. An invalid one could never have signed anything, and is left out.

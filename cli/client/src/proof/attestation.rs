@@ -9,6 +9,7 @@ use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
 use crate::{Client, Notice, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_encryption::HashMask;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     bounded::Described,
     envelope::{self, ATTESTATION, INFERENCE_ATTESTATION},
@@ -22,7 +23,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 const GENESIS: &str = "proof/genesis.pb";
 const RECORD: &str = "proof/job.pb";
@@ -84,13 +85,15 @@ impl SignedRecord {
             ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?
                 .genesis;
         let first = client
-            .read(|channel| attest(channel, client.read_request(request.clone()), kind))
+            .read(|channel| attest(channel.into(), client.read_request(request.clone()), kind))
             .await?;
         let members = client.status().await?.nodes.into_iter().map(|node| node.grpc);
         let addresses: BTreeSet<String> =
             members.chain(client.addresses().iter().cloned()).collect();
-        let channels: Vec<Channel> =
-            addresses.iter().filter_map(|address| client.channel(address).ok()).collect();
+        let channels: Vec<MemberChannel> = addresses
+            .iter()
+            .filter_map(|address| Some(client.member_channel(&client.channel(address).ok()?)))
+            .collect();
         let ask_all =
             || channels.iter().map(|channel| request_attestation(channel.clone(), &request, kind));
         let mut answers: FuturesUnordered<_> = ask_all().collect();
@@ -260,7 +263,7 @@ impl SignedRecord {
 /// Requests an attestation from one coordinator, retrying because it does not answer during an
 /// election. The caller enforces the timeout.
 async fn request_attestation(
-    channel: Channel,
+    channel: MemberChannel,
     request: &v1::GetJobRequest,
     kind: RecordKind,
 ) -> v1::Envelope {
@@ -273,7 +276,7 @@ async fn request_attestation(
 }
 
 async fn attest(
-    channel: Channel,
+    channel: MemberChannel,
     request: Request<v1::GetJobRequest>,
     kind: RecordKind,
 ) -> Result<Response<v1::Envelope>, Status> {

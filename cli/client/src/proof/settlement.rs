@@ -47,7 +47,8 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
 }
 
 /// Checks that each replay names the prover recorded in the chain, ran on another owner's machine
-/// and reproduced the result bit for bit. An unchecked segment has only a prover.
+/// and reproduced the result bit for bit. An unchecked segment has only a prover. In an in-house job, any other machine
+/// may replay.
 pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<()> {
     let share = |machine: &[u8]| job.shares.iter().find(|share| share.machine == machine);
     for replay in job.proof.iter().flat_map(|proof| &proof.replayed) {
@@ -62,7 +63,12 @@ pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<
             }
             (Some(_), _) if replay.state == "unchecked" => continue,
             (None, _) | (_, None) => "names a machine without a share",
-            (Some(prover), Some(verifier)) if prover.account == verifier.account => {
+            _ if job.in_house && replay.prover == replay.verifier => {
+                "was made by the prover itself"
+            }
+            (Some(prover), Some(verifier))
+                if prover.account == verifier.account && !job.in_house =>
+            {
                 "was made by the prover's own owner"
             }
             _ if !["equal", "unopened"].contains(&replay.state.as_str()) => {
@@ -103,7 +109,7 @@ pub(super) fn check_step_shares(job: &v1::Job, transcript: &Transcript) -> Resul
 }
 
 /// Checks that each passed check of a step-synchronous job ran on another owner's machine, or openly
-/// on the prover itself.
+/// on the prover itself. In an in-house job, any machine may check.
 pub(super) fn check_step_verifiers(job: &v1::Job) -> Result<()> {
     let checks = job.proof.iter().flat_map(|proof| &proof.replayed);
     for check in checks.filter(|check| check.state == "equal") {
@@ -113,7 +119,9 @@ pub(super) fn check_step_verifiers(job: &v1::Job) -> Result<()> {
         let problem = match prover.zip(verifier) {
             None => "names a machine without a share",
             Some((prover, verifier))
-                if prover.account == verifier.account && prover.machine != verifier.machine =>
+                if prover.account == verifier.account
+                    && prover.machine != verifier.machine
+                    && !job.in_house =>
             {
                 "was made by the prover's own owner"
             }

@@ -8,7 +8,9 @@ use super::{
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
-use crate::{Error, Notice, Observer, Result, format::count, model::Evaluation};
+use crate::{
+    Error, Notice, Observer, Result, format::count, model::Evaluation, receipt::InHouseChecks,
+};
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
@@ -106,8 +108,9 @@ impl Verification {
             format!("these files match the last checkpoint: {}", names.join(", ")),
         );
         let explain = |flaw| explain(flaw, &transcript, &directory.0, depth);
-        let conditions =
-            self.check_conditions(&transcript, model.auditor(), depth).map_err(explain)?;
+        let conditions = self
+            .check_conditions(&transcript, model.auditor(), depth, job.in_house)
+            .map_err(explain)?;
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
@@ -183,7 +186,15 @@ impl Verification {
         }
         let unchecked = transcript.unchecked_segments();
         let has_verifiers = unchecked.is_empty() || unchecked.len() < transcript.replays.len();
-        if has_verifiers && doubts::self_checked_segments(&job).is_none() {
+        if job.in_house {
+            let text = match InHouseChecks::of(&job) {
+                InHouseChecks::Absent => "the job ran in-house, and no other machine checked it",
+                InHouseChecks::Complete | InHouseChecks::Partial => {
+                    "the job was checked in-house, by machines that are not independent"
+                }
+            };
+            self.skip("verifiers", text);
+        } else if has_verifiers && doubts::self_checked_segments(&job).is_none() {
             self.confirm(
                 "verifiers",
                 "each has a different owner than the machine that it verified",
@@ -203,6 +214,7 @@ impl Verification {
         transcript: &Transcript,
         auditor: &dyn ProofAuditor,
         depth: ReplayDepth,
+        is_in_house: bool,
     ) -> std::result::Result<Vec<Condition>, ProofError> {
         let (conditions, _) = auditor.conditions()?;
         if conditions
@@ -228,8 +240,11 @@ impl Verification {
         });
         self.confirm("conditions", verdicts.collect::<Vec<_>>().join("; "));
         match transcript.check_challenge(&conditions) {
-            // The recomputation that follows proves more than the missing check would have.
-            Err(flaw @ ProofError::Unchecked(_)) if depth == ReplayDepth::Everything => {
+            // The recomputation that follows proves more than the missing check would have. An in-house job does not
+            // claim to have been checked.
+            Err(flaw @ ProofError::Unchecked(_))
+                if depth == ReplayDepth::Everything || is_in_house =>
+            {
                 self.skip("challenge", flaw.to_string());
                 return Ok(conditions);
             }

@@ -8,6 +8,7 @@ mod choice;
 mod corpus;
 mod estimate;
 mod hyperparameters;
+mod in_house;
 mod job_file;
 mod loading;
 mod local_output;

@@ -2,7 +2,7 @@
 //! language model's job file.
 
 use crate::encryption::TrustOptions;
-use crate::{duration, market::VerifierQuery};
+use crate::{Error, Result, duration, market::VerifierQuery};
 use serde::{Deserialize, Deserializer};
 
 /// The machines, spending limits and DiLoCo settings of a training job. Every field is optional.
@@ -39,6 +39,8 @@ pub struct RentalOptions {
     pub trust: Vec<String>,
     /// Whether a dispute may show the inputs of the disputed step to the coordinators.
     pub disclose: bool,
+    /// Whether to train in-house: free of charge, on the machines that the account owns or borrows.
+    pub own_machines: bool,
 }
 
 impl RentalOptions {
@@ -52,6 +54,25 @@ impl RentalOptions {
         TrustOptions { trust: self.trust.clone(), disclose: self.disclose }
     }
 
+    /// Returns whether the options ask for an in-house training, which trusting only oneself implies.
+    pub fn is_in_house(&self) -> bool {
+        self.own_machines || self.trust_options().is_only_self()
+    }
+
+    /// Returns whether the job may run in-house if it cannot rent machines. A spending limit or a choice of
+    /// verifiers says that the user wants rented machines.
+    pub const fn may_fall_back(&self) -> bool {
+        self.total_limit.is_none() && self.price_limit.is_none() && self.verifiers.is_none()
+    }
+
+    /// Refuses a spending limit for an in-house training.
+    pub(super) fn check_in_house(&self) -> Result<()> {
+        if self.own_machines && (self.total_limit.is_some() || self.price_limit.is_some()) {
+            return Err(spending_limit_refusal());
+        }
+        Ok(())
+    }
+
     /// Returns the flag of an option that is set and applies only to training in rounds.
     pub(super) fn rounds_flag(&self) -> Option<&'static str> {
         (self.rounds.map(|_| "--rounds"))
@@ -59,6 +80,13 @@ impl RentalOptions {
             .or(self.outer_momentum.map(|_| "--outer-momentum"))
             .or(self.disclose.then_some("--disclose"))
     }
+}
+
+/// Returns the refusal of a job file that has both `own_machines` and a spending limit.
+pub(super) fn spending_limit_refusal() -> Error {
+    Error::usage(
+        "`own_machines` rents nothing, so it takes no `total_limit` and no `price_limit`: remove them",
+    )
 }
 
 fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {

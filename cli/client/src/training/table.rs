@@ -5,6 +5,7 @@
 //! [`TableModel`] applies the result to new rows.
 
 mod estimate;
+mod in_house;
 mod job;
 mod job_file;
 mod market;

@@ -2,6 +2,7 @@
 //! up.
 
 use crate::{Client, Error, ErrorKind, Result, rpc::is_connection_error};
+use matrixai_proto::membership::MemberChannel;
 use std::time::Duration;
 use tonic::{Status, transport::Channel};
 
@@ -28,11 +29,11 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns the address and channel of the coordinator to try now.
-    pub(super) fn coordinator(&self) -> Result<(&'a str, Channel)> {
+    pub(super) fn coordinator(&self) -> Result<(&'a str, MemberChannel)> {
         let found = self.coordinators.get(self.turn % self.coordinators.len().max(1));
         let (address, channel) =
             found.ok_or_else(|| Error::usage("no coordinator address was given"))?;
-        Ok((address, Channel::clone(channel)))
+        Ok((address, self.client.member_channel(channel)))
     }
 
     /// Whether the transfer has already tried every other coordinator.

@@ -4,6 +4,7 @@
 use super::progress::Progress;
 use futures::{StreamExt as _, stream};
 use matrixai_encryption::NamedArtifact;
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     artifacts,
     v1::{self, artifacts_client::ArtifactsClient, put_request::Part},
@@ -14,7 +15,7 @@ use std::{
     os::unix::fs::FileExt as _,
     sync::{Arc, OnceLock},
 };
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 /// The number of bytes in one upload message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -56,7 +57,7 @@ impl Content {
     /// failure to read the file, which another attempt would not fix.
     pub(super) async fn send(
         self,
-        channel: Channel,
+        channel: MemberChannel,
         header: v1::PutHeader,
         progress: Progress,
     ) -> io::Result<Result<v1::PutReply, Status>> {

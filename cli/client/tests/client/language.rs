@@ -20,7 +20,7 @@ const ROUNDS: Option<SyncMode> = Some(SyncMode::Rounds);
 const STEP: Option<SyncMode> = Some(SyncMode::Step);
 
 /// Prepares a new model that is so small that it trains within seconds on any market.
-fn job(cluster: &FakeCluster, sync: Option<SyncMode>) -> LanguageJob {
+pub(crate) fn job(cluster: &FakeCluster, sync: Option<SyncMode>) -> LanguageJob {
     let text: String = (0..40).map(|number| format!("Mia found {number} shells.\n\n")).collect();
     let options = LanguageOptions {
         data: Some("stories.txt".into()),
@@ -161,7 +161,6 @@ fn every_mode_needs_measured_machines_of_two_other_owners() {
     let bob = || machine("bob-1", "0.2");
     for (machines, market) in [
         (vec![], "0 measured machines of 0 owners"),
-        (vec![ann(), machine("you-1", "0.1")], "1 measured machine of 1 owner"),
         (vec![ann(), bob().interruptible()], "1 measured machine of 1 owner"),
         (vec![ann().pool("lab"), bob().pool("lab")], "2 measured machines of 1 owner"),
         (

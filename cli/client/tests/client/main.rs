@@ -7,6 +7,7 @@
 mod arrays;
 mod fake;
 mod history;
+mod in_house;
 mod language;
 mod offers;
 mod rewards;

@@ -29,6 +29,7 @@ impl Fleet {
         };
         // Without a machine, no further sample is coming to share a verifier's rent.
         if owners.len() != 1
+            || self.terms.uses_own_machines
             || !self.settling.is_empty()
             || self.held.len() >= HELD_MAX
             || self.held.iter().any(is_due)
@@ -120,7 +121,7 @@ impl Fleet {
         };
         let checks = checks_of(&job);
         checks.rejected.iter().chain(&checks.disputed).for_each(|machine| self.distrust(machine));
-        if checks.open > 0 && checks.waiting > 0 {
+        if checks.open > 0 && checks.waiting > 0 && !self.terms.uses_own_machines {
             self.find_verifier(memory_bytes, &checks.involved_owners).await?;
         }
         let [all, pending, confirmed, unchecked] =

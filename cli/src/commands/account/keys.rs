@@ -40,6 +40,7 @@ pub(super) async fn recover(
 ) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     let account = context.resolve_id(IdKind::Account, account).await?;
+    let client = client.with_recovery_key(&signer, &account);
     let recovery_key = parse_recovery_key(next_recovery)?;
     if confirm::should_prompt(yes) {
         confirm::ask(

@@ -4,7 +4,7 @@ use crate::commands::CliContext;
 use matrixai_client::{Client, Result, ids::IdKind};
 
 /// Connects and returns the named account, or by default the account of the key file.
-pub(super) async fn select_account(
+pub(crate) async fn select_account(
     context: &CliContext,
     account: Option<String>,
 ) -> Result<(Client, Vec<u8>)> {

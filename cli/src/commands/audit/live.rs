@@ -12,10 +12,11 @@ use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead},
     auditor::AuditError,
 };
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::v1::{ExportLogRequest, GetStatusRequest, cluster_client::ClusterClient};
 use std::{sync::mpsc, time::Duration};
 use tokio::time::timeout;
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 /// The maximum number of entries buffered between the network and the replay.
 const BUFFERED_ENTRIES_MAX: usize = 256;
@@ -51,7 +52,7 @@ pub(super) fn entries(
         loop {
             let (before, mut errors) = (next, Vec::new());
             for (address, channel) in client.coordinators() {
-                match export(channel, &mut next, &sender).await {
+                match export(&client.member_channel(channel), &mut next, &sender).await {
                     Ok(()) => return,
                     Err(reason) => errors.push(format!("{address}: {}", reason.message())),
                 }
@@ -73,7 +74,7 @@ pub(super) fn entries(
 
 /// Forwards one coordinator's entries from `next` to the end of its log, or until the receiver is
 /// dropped.
-async fn export(channel: &Channel, next: &mut u64, sender: &Sender) -> Result<(), Status> {
+async fn export(channel: &MemberChannel, next: &mut u64, sender: &Sender) -> Result<(), Status> {
     let timed_out = |_| {
         Status::deadline_exceeded(format!(
             "the coordinator did not answer within {} s",

@@ -10,11 +10,11 @@ use matrixai_coordinator::{
     auditor::following::{FollowError, LogFollower},
     witness,
 };
+use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::v1::{self, SignedEntry, Testimony, witness_client::WitnessClient};
 use prost::Message as _;
 use std::time::Duration;
 use tokio::{task::block_in_place, time::timeout};
-use tonic::transport::Channel;
 
 /// The limits on the entries, bytes and time for one coordinator in one poll.
 const PAGE_ENTRIES: u64 = 4_096;
@@ -29,7 +29,7 @@ pub(super) struct Sources(Vec<Source>);
 #[derive(Debug)]
 struct Source {
     address: String,
-    channel: Channel,
+    channel: MemberChannel,
     next: u64,
     /// Whether the source's failure has been reported and it has not answered since.
     failing: bool,
@@ -78,6 +78,7 @@ impl Sources {
             && self.0.iter().all(|source| source.address != address)
             && let Ok(channel) = client.channel(address)
         {
+            let channel = client.member_channel(&channel);
             self.0.push(Source { address: address.to_owned(), channel, next: 0, failing: false });
         }
     }
@@ -215,7 +216,7 @@ impl Sources {
     /// signers joined.
     pub(super) async fn handovers(&self, follower: &LogFollower) -> Vec<v1::Handover> {
         let state = follower.auditor().state();
-        let ask = async |channel: &Channel| {
+        let ask = async |channel: &MemberChannel| {
             let listed = timeout(
                 PAGE_TIME,
                 WitnessClient::new(channel.clone()).list_handovers(v1::ListHandoversRequest {}),
@@ -251,7 +252,7 @@ impl Sources {
             .collect()
     }
 
-    fn answering(&self) -> impl Iterator<Item = &Channel> {
+    fn answering(&self) -> impl Iterator<Item = &MemberChannel> {
         self.0.iter().filter(|source| !source.failing).map(|source| &source.channel)
     }
 }
@@ -287,7 +288,7 @@ impl Source {
     }
 }
 
-async fn page(channel: &Channel, from_index: u64, count: u64) -> Page {
+async fn page(channel: &MemberChannel, from_index: u64, count: u64) -> Page {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let read = async {
         let mut witness =

@@ -84,12 +84,19 @@ pub(super) fn print(
         } else {
             String::new()
         };
-        lines.extend((checks > 0).then(|| {
-            line(
-                "Checks",
-                &format!("{equal} of {checks} confirmed by machines of other owners{unchecked}"),
-            )
-        }));
+        let checks = match (checks, market.in_house) {
+            (0, false) => None,
+            (_, false) => Some(format!(
+                "{equal} of {checks} confirmed by machines of other owners{unchecked}"
+            )),
+            (_, true) if equal == 0 => {
+                Some("none: no other machine has confirmed an answer".to_owned())
+            }
+            (_, true) => Some(format!(
+                "{equal} of {checks} confirmed in-house, by machines that are not independent{unchecked}"
+            )),
+        };
+        lines.extend(checks.map(|text| line("Checks", &text)));
         lines.extend(
             market
                 .rejected

@@ -15,7 +15,9 @@ pub(super) const MACHINES_SHOWN: usize = 12;
 pub(super) fn position(job: &v1::Job, summary: &ProgressSummary) -> String {
     match summary.verified_steps {
         Some(verified) => {
-            format!("step {}/{}, {verified} verified", summary.steps_done, summary.steps)
+            // An in-house job is never verified, and one on a single machine is not even checked.
+            let status = if job.in_house { "committed" } else { "verified" };
+            format!("step {}/{}, {verified} {status}", summary.steps_done, summary.steps)
         }
         None => round_position(job),
     }

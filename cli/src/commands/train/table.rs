@@ -48,12 +48,12 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     let mut options = options(args, label);
     options.rental.trust = context.trust(&options.rental.trust, options.public);
     let buyer = buyer(context).await;
-    if let Some((client, signer)) = &buyer {
+    if let Some((client, signer)) = buyer.as_ref().filter(|_| !options.rental.is_in_house()) {
         let market = MarketSnapshot::for_options(client, signer, &options).await?;
         market.iter().for_each(|market| options.fit_to_market(market));
     }
-    let job = TableJob::from_options(&options, &inputs::reader())?;
-    let plan = plan(buyer.as_ref(), &job).await?;
+    let mut job = TableJob::from_options(&options, &inputs::reader())?;
+    let plan = plan(buyer.as_ref(), &mut job, options.rental.may_fall_back()).await?;
     let directory =
         (!args.market.detach).then(|| result_directory(args.out.as_deref(), &job.name)).transpose();
     if args.market.plan {
@@ -84,7 +84,9 @@ pub(crate) fn table_job(context: &CliContext, file: &Path, text: &str) -> Result
 pub(crate) async fn plan_job(context: &CliContext, job: &TableJob) -> Result<()> {
     // A job that cannot be planned fails here, without waiting for a cluster.
     job.plan(None)?;
-    show_plan(context, job, plan(buyer(context).await.as_ref(), job).await?)
+    let mut job = job.clone();
+    let plan = plan(buyer(context).await.as_ref(), &mut job, false).await?;
+    show_plan(context, &job, plan)
 }
 
 /// Connects to the cluster. Returns `None` if there is no key, or if no coordinator answers soon.
@@ -94,12 +96,14 @@ async fn buyer(context: &CliContext) -> Option<(Client, Signer)> {
     Some((client, signer))
 }
 
-/// Plans a job on the market, or without one if there is no connection.
-async fn plan(buyer: Option<&(Client, Signer)>, job: &TableJob) -> Result<TablePlan> {
+/// Plans a job on the cluster, or without one if there is no connection.
+async fn plan(
+    buyer: Option<&(Client, Signer)>,
+    job: &mut TableJob,
+    may_fall_back: bool,
+) -> Result<TablePlan> {
     let Some((client, signer)) = buyer else { return job.plan(None) };
-    let mut job = job.clone();
-    job.resolve_trust(client, signer).await?;
-    job.plan(MarketSnapshot::for_job(client, signer, &job).await?.as_ref())
+    job.plan_on(client, signer, may_fall_back).await
 }
 
 /// Prints the plan, and fails as submitting would.
@@ -112,16 +116,18 @@ fn show_plan(context: &CliContext, job: &TableJob, plan: TablePlan) -> Result<()
             "speed": machine.ops_per_s,
         })
     };
+    let order = job.submitted_order();
     let value = json!({
+        "in_house": job.is_in_house(),
         "name": job.name,
         "summary": plan.summary,
         "notes": plan.notes,
-        "machines": job.order.machines,
+        "machines": order.machines,
         "places": plan.machines.iter().map(machine).collect::<Vec<_>>(),
         "expected_s": plan.expected_s,
-        "duration_s": job.order.duration_s,
+        "duration_s": order.duration_s,
         "expected_cost": plan.expected_cost.map(mai),
-        "total_limit": wire_mai(&job.order.total_limit),
+        "total_limit": wire_mai(&order.total_limit),
         "has_machines": plan.has_machines,
     });
     context.print_result(value, plan.refusal.map_or(Ok(()), Err), || plan.summary)

@@ -1,7 +1,7 @@
 //! Account pages: the visitor's own account with its actions, and the public view of any other
 //! account.
 
-use super::{jobs, keys, machines, orders, statement};
+use super::{jobs, keys, machines, members, orders, sign_in, statement};
 use crate::{
     actions,
     components::{self, card, collapsible, heading, note, stack, stat_cards, two_columns},
@@ -10,6 +10,7 @@ use crate::{
     layout::{Page, Section},
     problem::Result,
     request_context::RequestContext,
+    roles::Role,
     site::ask,
     units,
     widgets::{self, ButtonStyle, input},
@@ -24,6 +25,9 @@ const ROWS: u32 = 8;
 
 /// Renders `/account`, the page of the visitor's own account.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    if context.exclusion.is_some() {
+        return Ok(sign_in::form(context));
+    }
     let Some(account) = &context.account else { return Ok(keys::sign_up_page(context)) };
     let ordered = ask!(
         context.site,
@@ -38,12 +42,13 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         note(&html("<a href=\"/account/statement\">View the full statement</a>", &[])),
     ]);
     let held = money::units(&account.held).saturating_sub(money::units(&account.locked));
+    let payments = context.restricted(Role::Owner, "move money", payment_forms(context, account));
     let content = stack([
         heading(
             "My account",
             &html(
-                "Your account id, for receiving payments: {}",
-                &[&components::full_id(&account.id)],
+                "Your {}account id, for receiving payments: {}",
+                &[&context.member().map(|_| "team's "), &components::full_id(&account.id)],
             ),
         ),
         stat_cards(&[
@@ -63,6 +68,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 &"paid out after the dispute period",
             ),
         ]),
+        context.member().map(|member| members::own_card(context, member)).unwrap_or_default(),
         card("rents", "Rentals and orders", &orders::active_list(context, &ordered).await?),
         card("statement", "Statement", &statement),
         card(
@@ -71,7 +77,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &machine_list(context, &account.id, "You have no machines yet.").await?,
         ),
         two_columns(
-            &card("money", "Payments", &payment_forms(context, account)),
+            &card("money", "Payments", &payments),
             &card("key", "My key", &keys::key_management(context, account)),
         ),
     ]);
@@ -88,13 +94,17 @@ pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
     let request =
         v1::ListJobsRequest { owner: account.id.clone(), limit: ROWS, ..Default::default() };
     let newest = ask!(context.site, JobsClient.list_jobs, request)?.jobs;
+    let audience = match context.status.requires_membership {
+        true => "All members of the network",
+        false => "The ledger is public, so anyone",
+    };
     let title = format!("Account {}", units::short_hex(&account.id));
     let content = stack([
         heading(
             &title,
             &html(
-                "{} The ledger is public, so anyone can see this information.",
-                &[&components::full_id(&account.id)],
+                "{} {} can see this information.",
+                &[&components::full_id(&account.id), &audience],
             ),
         ),
         stat_cards(&[
@@ -157,8 +167,7 @@ async fn machine_list(context: &RequestContext, owner: &[u8], empty_text: &str) 
         v1::ListMachinesRequest { owner: owner.to_vec(), per_page: ROWS, ..Default::default() }
     )?;
     let more = (found.total > ROWS).then(|| format!("{ROWS} of {}. ", found.total));
-    let sharing = context
-        .is_own(owner)
+    let sharing = (context.is_own(owner) && context.permits(Role::Owner))
         .then(|| html("<a href=\"/share\">Share a device and set prices</a>", &[]));
     Ok(stack([
         machines::list(&found.machines, empty_text),

@@ -7,7 +7,9 @@ use crate::{
     layout::{Page, Section},
     problem::Result,
     request_context::RequestContext,
-    response, signing,
+    response,
+    roles::Role,
+    signing,
     site::ask,
     units,
     widgets::{self, ButtonStyle},
@@ -112,6 +114,9 @@ async fn purchase(context: &RequestContext, listing: &CatalogListing) -> Result<
             widgets::command(&format!("matrixai catalog buy {}", listing.reference())),
         ]),
         (Some(_), None) => widgets::sign_up_prompt(context, "buy this listing"),
+        (Some(_), Some(_)) if !context.permits(Role::Submit) => {
+            stack([terms, Role::Submit.needed_to("buy a listing")])
+        }
         (Some(_), Some(_)) => {
             let action = format!("/catalog/{}/buy", hex::encode(&listing.entry.id));
             let button = format!("Pay {price} MAI plus the fee");

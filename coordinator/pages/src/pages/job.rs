@@ -4,6 +4,8 @@
 mod array;
 mod cost;
 mod curves;
+mod identity;
+mod in_house;
 mod inference;
 mod language;
 mod objective;
@@ -23,6 +25,7 @@ use crate::{
     layout::{Page, Section},
     problem::{Result, sentence},
     request_context::RequestContext,
+    roles::Role,
     site::ask,
     submitted::Submitted,
     trained_model::{self, is_unproven},
@@ -137,6 +140,7 @@ fn status_text(job: &v1::Job) -> String {
     match job.state.as_str() {
         _ if !job.reason.is_empty() => return sentence(&job.reason),
         "waiting" => "The job is waiting for machines.",
+        _ if job.in_house => return in_house::status_text(job),
         "seeding" => "The machines are rented, and the job is about to start.",
         "training" | "running" => "The job is running.",
         "verifying" if job.steps.is_some() => {
@@ -175,6 +179,11 @@ fn actions(
         (hex::encode(&job.id), context.is_own(&job.owner), context.site.agent.is_some());
     let open = job.closed_ms == 0;
     let stop = (open && own).then(|| {
+        if !context.manages(job) {
+            return components::note(
+                &"Only the member that has started this job, or one with the role admin, can stop it.",
+            );
+        }
         let workspace = Workspace::of(job);
         let cost = match job.array {
             Some(_) if workspace.is_some_and(Workspace::writes_volume) => {
@@ -187,6 +196,7 @@ fn actions(
                 "The workspace keeps no directory, so all of its files are deleted."
             }
             Some(_) => "The output that the tasks have produced so far is kept.",
+            None if job.in_house => "The job is free, so stopping it costs nothing.",
             None if job.steps.is_some() => {
                 "Verified segments are paid for. The remaining funds are refunded."
             }
@@ -212,7 +222,9 @@ fn actions(
     // An interactive job needs its owner's terminal, so a page cannot start it again.
     let is_interactive =
         program.and_then(|array| array.again.as_ref()).is_some_and(|again| again.interactive);
+    let can_submit = context.permits(Role::Submit);
     let unfinished = own
+        && can_submit
         && !open
         && !is_interactive
         && program.is_some_and(|array| array.failed > 0 || array.done < array.tasks);
@@ -271,7 +283,7 @@ fn actions(
     };
     // The form for a module has no inputs or limits, so it cannot describe every such job.
     let is_wasm = program.and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm);
-    let edit = (can_edit && !is_wasm && !is_interactive).then(|| {
+    let edit = (can_edit && can_submit && !is_wasm && !is_interactive).then(|| {
         html(
             "<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>",
             &[&id],

@@ -2,7 +2,7 @@
 
 use crate::{
     components::{self, note, stack},
-    form::Form,
+    form::{Form, percent_encode},
     html::{Html, html},
     problem::{PageError, Result},
     widgets::{self, current_value, input, select},
@@ -35,31 +35,65 @@ const STATES: [&str; 13] = [
 /// Converts a query string to the request for one page. `owner` applies unless it names an account.
 ///
 /// # Errors
-/// Fails if the account, a date or the cursor is malformed.
+/// Fails if the account, a state, a date or the cursor is malformed.
 pub(super) fn request(query: &Form, owner: Vec<u8>) -> Result<v1::ListJobsRequest> {
     let cursor = hex::decode(query.text("cursor")).map_err(|_| {
         PageError::bad_request("The cursor in this address is damaged. Open the first page again.")
     })?;
-    let standing = STANDINGS.iter().find(|(name, _)| *name == query.text("standing"));
-    let state = STATES.iter().find(|name| **name == query.text("state"));
+    let standing = one_of(query, "standing", &STANDINGS.map(|(name, _)| name)[1..])?;
+    let state = one_of(query, "state", &STATES)?;
     Ok(v1::ListJobsRequest {
         owner: if query.text("account").is_empty() { owner } else { query.id("account")? },
         limit: PER_PAGE,
         skip: if cursor.is_empty() { (query.page() - 1).saturating_mul(PER_PAGE) } else { 0 },
-        standing: standing.map_or("", |(name, _)| name).to_owned(),
+        standing,
         name: query.text("name").to_owned(),
         cursor,
         exact_name: query.text("exact_name").to_owned(),
-        state: state.copied().unwrap_or_default().to_owned(),
+        state,
         since_ms: query.date_ms("since")?.unwrap_or(0),
         // The protocol reads a time of 0 as no bound.
         until_ms: query.date_ms("until")?.map_or(0, |until_ms| until_ms.max(1)),
+        member: query.raw("member").to_owned(),
+        project: query.raw("project").to_owned(),
     })
+}
+
+/// Returns a parameter that must be empty or one of `allowed`.
+fn one_of(query: &Form, name: &str, allowed: &[&str]) -> Result<String> {
+    match query.text(name) {
+        value if value.is_empty() || allowed.contains(&value) => Ok(value.to_owned()),
+        _ => Err(PageError::bad_request(format!(
+            "The parameter `{name}` must be one of these: {}.",
+            allowed.join(", ")
+        ))),
+    }
+}
+
+/// Renders the name of a member or of a project as a link to its jobs. `filter` says which of them it is.
+pub(super) fn link(account: &[u8], (filter, name): (&str, &str)) -> Html {
+    html(
+        "<span class=\"untrusted\"><a href=\"/jobs?account={}&amp;{}={}\">{}</a></span>",
+        &[&hex::encode(account), &filter, &percent_encode(name), &name],
+    )
+}
+
+/// Renders the member and the project of a job as links. Each is `None` if the job has none.
+pub(super) fn attribution(job: &v1::Job) -> [Option<Html>; 2] {
+    [("member", job.member.as_str()), ("project", &job.project)]
+        .map(|filter| (!filter.1.is_empty()).then(|| link(&job.owner, filter)))
 }
 
 /// Returns whether a request selects its jobs by more than their owner.
 pub(super) fn is_filtered(request: &v1::ListJobsRequest) -> bool {
-    let texts = [&request.standing, &request.state, &request.name, &request.exact_name];
+    let texts = [
+        &request.standing,
+        &request.state,
+        &request.name,
+        &request.exact_name,
+        &request.member,
+        &request.project,
+    ];
     texts.iter().any(|text| !text.is_empty()) || request.since_ms > 0 || request.until_ms > 0
 }
 
@@ -77,6 +111,8 @@ pub(super) fn form(query: &Form, has_account: bool) -> Html {
         select("Exact state", field("state"), &states),
         input("Name", field("exact_name"), text),
         input("Part of the name", field("name"), text),
+        input("Member", ("member", query.raw("member")), text),
+        input("Project", ("project", query.raw("project")), text),
         input("Submitted from (UTC)", field("since"), "type=\"date\""),
         input("Submitted before (UTC)", field("until"), "type=\"date\""),
     ]);
@@ -116,9 +152,11 @@ mod tests {
     #[test]
     fn dates_are_days_in_utc_and_malformed_filters_are_refused() {
         let parsed = |text| request(&Form::parse(text), Vec::new());
-        let leap_day = parsed("since=2024-02-29&until=2024-03-01&state=nonsense").unwrap();
+        let leap_day = parsed("since=2024-02-29&until=2024-03-01").unwrap();
         assert_eq!((leap_day.since_ms, leap_day.until_ms), (1_709_164_800_000, 1_709_251_200_000));
-        assert_eq!(leap_day.state, "");
+        for text in ["state=nonsense", "standing=any"] {
+            assert!(parsed(text).unwrap_err().message.contains("failed"), "{text}");
+        }
         for text in ["since=2023-02-29", "until=0000-00-00", "since=soon", "cursor=x", "account=1"]
         {
             assert!(parsed(text).is_err(), "{text}");

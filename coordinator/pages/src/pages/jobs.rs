@@ -1,4 +1,4 @@
-//! The paginated job list, newest first, filtered by owner, state, name and date.
+//! The paginated job list, newest first, filtered by owner, state, name, member, project and date.
 
 use super::job_filters;
 use crate::{
@@ -46,7 +46,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         warning.unwrap_or_default(),
         card(
             "jobs",
-            if own { "My jobs, newest first" } else { "Newest first" },
+            match (own, context.member()) {
+                (true, None) => "My jobs, newest first",
+                (true, Some(_)) => "My team's jobs, newest first",
+                (false, _) => "Newest first",
+            },
             &list(&found.jobs, &rentals(context, &found.jobs).await?, empty_text),
         ),
         pager,
@@ -109,13 +113,17 @@ pub(super) fn rental_cost(rental: &v1::Agreement) -> u128 {
 
 /// Renders a table of jobs, with costs taken from their rentals.
 pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str) -> Html {
+    // An account that has neither members nor projects does not need their columns.
+    let is_attributed = jobs.iter().any(|job| !job.member.is_empty() || !job.project.is_empty());
     let row = |job: &v1::Job| {
+        let [member, project] = job_filters::attribution(job);
         html(
-            "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th><td>{}</td><td>{}</td><td \
+            "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th>{}<td>{}</td><td>{}</td><td \
              class=\"num\">{}</td><td>{}</td></tr>",
             &[
                 &hex::encode(&job.id),
                 &components::job_name(job),
+                &is_attributed.then(|| html("<td>{}</td><td>{}</td>", &[&member, &project])),
                 &badge(displayed_state(job)),
                 &progress_text(job),
                 &cost(job, rentals),
@@ -123,13 +131,11 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
             ],
         )
     };
-    let columns = [
-        ("Job", false),
-        ("State", false),
-        ("Progress", false),
-        ("Cost", true),
-        ("Submitted", false),
-    ];
+    let mut columns = vec![("Job", false)];
+    if is_attributed {
+        columns.extend([("Member", false), ("Project", false)]);
+    }
+    columns.extend([("State", false), ("Progress", false), ("Cost", true), ("Submitted", false)]);
     table("Jobs", &columns, &jobs.iter().map(row).collect(), empty_text)
 }
 
@@ -137,6 +143,9 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
 pub(super) fn displayed_state(job: &v1::Job) -> &str {
     if ModelJob::is_released(job) {
         return "ended";
+    }
+    if job.in_house && job.state == "verifying" {
+        return "checking";
     }
     Workspace::of(job).map_or(job.state.as_str(), Workspace::state)
 }
@@ -201,6 +210,7 @@ fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
         };
     }
     match &job.escrow {
+        _ if job.in_house => "free".to_owned(),
         Some(escrow) if job.closed_ms > 0 && money::units(&escrow.paid) > 0 => {
             format!(
                 "{} MAI",

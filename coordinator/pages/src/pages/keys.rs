@@ -4,7 +4,7 @@
 
 use crate::{
     actions::OPEN_ACCOUNT,
-    components::{card, collapsible, heading, note, paragraph, stack, two_columns},
+    components::{card, collapsible, heading, note, paragraph, prose, stack, two_columns},
     html::{Html, html},
     layout::{Page, Section},
     request_context::RequestContext,
@@ -16,13 +16,7 @@ use matrixai_proto::v1;
 /// Renders the page for a visitor without an account.
 pub(super) fn sign_up_page(context: &RequestContext) -> Page {
     let next = context.query.next("/account");
-    let open = widgets::form(
-        &format!("/do/{OPEN_ACCOUNT}"),
-        &[("next", &next)],
-        &Html::default(),
-        (ButtonStyle::Primary, "Open my account"),
-    );
-    let (new, old) = match &context.site.agent {
+    let new = match &context.site.agent {
         Some(agent) => {
             let file = agent.key_file().display().to_string();
             let location = html(
@@ -30,21 +24,14 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
                  controls the account.</p>",
                 &[&if context.key.is_some() { "is" } else { "will be" }, &file],
             );
-            (
-                stack([location, open]),
-                if context.key.is_some() {
-                    note(&"To use another key, start the program with --key.")
-                } else {
-                    local_restore_form()
-                },
-            )
+            stack([location, open_form(&next)])
         }
         None if context.key.is_some() => {
             let reason = "This browser has a key, but no account uses it. Either the account has \
                           not been opened yet, or another key has replaced this one.";
-            (stack([paragraph(&reason), open, sign_out_form()]), browser_restore_forms(&next))
+            stack([paragraph(&reason), open_form(&next), sign_out_form()])
         }
-        None => (create_form(&next), browser_restore_forms(&next)),
+        None => create_form(&next),
     };
     let lead = format!(
         "An account is identified by a key that only you hold, and needs no name or email \
@@ -53,17 +40,37 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
     );
     let content = stack([
         heading("Open an account", &lead),
+        sign_on_card(context, &next),
         two_columns(
             &card("new", "Create an account", &new),
-            &card("old", "Use an existing account", &old),
+            &card("old", "Use an existing account", &restore_forms(context, &next)),
         ),
     ]);
     Page::new(Section::Account, "Open an account", content).without_refresh()
 }
 
+/// Renders the button that opens an account for the visitor's key.
+pub(super) fn open_form(next: &str) -> Html {
+    let button = (ButtonStyle::Primary, "Open my account");
+    widgets::form(&format!("/do/{OPEN_ACCOUNT}"), &[("next", next)], &Html::default(), button)
+}
+
+/// Renders the forms that import the key file of an account or of a member.
+pub(super) fn restore_forms(context: &RequestContext, next: &str) -> Html {
+    match (&context.site.agent, &context.key) {
+        (Some(_), Some(_)) => note(&"To use another key, start the program with --key."),
+        (Some(_), None) => local_restore_form(),
+        (None, _) => browser_restore_forms(next),
+    }
+}
+
 /// Renders the options with which an account's owner manages its signing key.
 pub(super) fn key_management(context: &RequestContext, account: &v1::Account) -> Html {
+    let is_member = account.member.is_some();
     let recovery = match account.recovery_key.is_empty() {
+        _ if is_member => {
+            "If your key is lost or stolen, ask an administrator of your team to revoke it."
+        }
         true => {
             "This account has no recovery key. If you lose the key and its backups, you lose the \
              account."
@@ -82,9 +89,10 @@ pub(super) fn key_management(context: &RequestContext, account: &v1::Account) ->
             (ButtonStyle::Secondary, "Set"),
         );
         return stack([
-            paragraph(
-                &"Your key is stored in this browser, and scripts cannot export it. The file that \
-                  you saved when you created the key is its backup.",
+            html(
+                "<p>Your key is stored in this browser, and scripts cannot export it.{}</p>",
+                &[&(!is_member)
+                    .then_some(" The file that you saved when you created the key is its backup.")],
             ),
             note(&recovery),
             note(&html(
@@ -123,7 +131,8 @@ pub(super) fn key_management(context: &RequestContext, account: &v1::Account) ->
     ])
 }
 
-fn wallet_form(
+/// Renders a form that the wallet's handler `action` in `keys.js` submits.
+pub(super) fn wallet_form(
     action: &str,
     next: &str,
     fields: &Html,
@@ -136,7 +145,7 @@ fn wallet_form(
     )
 }
 
-fn create_form(next: &str) -> Html {
+pub(super) fn create_form(next: &str) -> Html {
     let fields = html(
         "<label>Password for your key<input data-field=\"password\" type=\"password\" \
          autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm \
@@ -202,9 +211,11 @@ fn local_restore_form() -> Html {
     widgets::form("/key/restore", &[], &fields, (ButtonStyle::Secondary, "Use this key"))
 }
 
-fn sign_out_form() -> Html {
+pub(super) fn sign_out_form() -> Html {
     stack([
-        note(&"Afterwards you will need your key file to access the account again."),
+        note(
+            &"Afterwards you will need your key file, or a new sign-on, to access the account again.",
+        ),
         wallet_form(
             "forget",
             "/",
@@ -212,4 +223,37 @@ fn sign_out_form() -> Html {
             (ButtonStyle::Danger, "Remove the key from this browser"),
         ),
     ])
+}
+
+/// Renders one of the account's pages for a visitor who has no account.
+pub(super) fn signed_out_page(context: &RequestContext, title: &str, purpose: &str) -> Page {
+    let content = stack([heading(title, &""), widgets::sign_up_prompt(context, purpose)]);
+    Page::new(Section::Account, title, content)
+}
+
+/// Renders the card for single sign-on, or nothing if the network has no portal.
+pub(super) fn sign_on_card(context: &RequestContext, next: &str) -> Html {
+    let content = match context.portal() {
+        _ if context.status.portal.is_empty() => return Html::default(),
+        Some(portal) => stack([
+            paragraph(&html(
+                "Sign in through your organisation at <span class=\"id\">{}</span>. This browser \
+                 then holds a short-lived key of your team.",
+                &[&portal],
+            )),
+            sign_on_form(next),
+            html("<noscript><p>Single sign-on requires JavaScript.</p></noscript>", &[]),
+        ]),
+        None => stack([
+            paragraph(&prose("Run this command, and then start `matrixai open` again.")),
+            widgets::command("matrixai login --sso"),
+        ]),
+    };
+    card("sign-on", "Single sign-on", &content)
+}
+
+/// Renders the button with which the wallet starts a single sign-on.
+pub(super) fn sign_on_form(next: &str) -> Html {
+    let button = (ButtonStyle::Primary, "Sign in with single sign-on");
+    wallet_form("signOn", next, &Html::default(), button)
 }

@@ -12,6 +12,7 @@ use crate::{
     layout::{Page, Section},
     problem::{PageError, Result},
     request_context::RequestContext,
+    roles::Role,
     site::ask,
     submitted::Submitted,
     verification_form,
@@ -68,8 +69,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &[&components::machine_link(&machine), &can.summary(), kind],
         ))
     });
-    let fields =
-        html("<div class=\"fields\">{}</div>", &[&stack([fields, on.unwrap_or_default()])]);
+    let project = widgets::project(context, earlier_job.as_ref().map(|form| form.text("project")));
+    let fields = stack([fields, project, on.unwrap_or_default()]);
+    let fields = html("<div class=\"fields\">{}</div>", &[&fields]);
     let button = if agent { "Show the plan" } else { "Show the command" };
     let form = match agent && context.account.is_none() {
         true => widgets::sign_up_prompt(context, "start a job"),
@@ -94,7 +96,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let content = stack([
         heading("New job", &lead),
         components::tabs("Job types", &supported.iter().map(tab).collect()),
-        card("wish", title, &form),
+        card("wish", title, &context.restricted(Role::Submit, "start jobs", form)),
     ]);
     Ok(Page::new(Section::Jobs, "New job", content).without_refresh())
 }
@@ -165,6 +167,10 @@ pub(crate) fn plan(draft: &Form, planned: &JobPlan, line: &str) -> Page {
         render_summary(&planned.summary),
         saved.unwrap_or_default(),
         name.unwrap_or_default(),
+        match draft.text("project") {
+            "" => Html::default(),
+            project => note(&format!("Usage reports will list it under the project “{project}”.")),
+        },
         widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
         collapsible("line", "Equivalent command", &widgets::command(line)),
     ]);
@@ -437,7 +443,7 @@ fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
         // A selected machine cannot verify itself, so the job needs other machines as verifiers.
         verification_form::verifiers_field(if any_machine { "" } else { "true" }),
         verification_form::trust_field(("trust", "")),
-        widgets::amount("Spending limit in MAI", ("budget", DEFAULT_BUDGET)),
+        widgets::model_budget(DEFAULT_BUDGET),
     ])
 }
 

@@ -7,6 +7,7 @@ use crate::{
     html::{Html, html},
     problem::Result,
     request_context::{RequestContext, optional},
+    roles::Role,
     site::ask,
     termination, units,
     widgets::{self, ButtonStyle},
@@ -86,7 +87,11 @@ pub(super) async fn active_list(
     };
     let notices =
         found.agreements.iter().filter(is_recent).filter_map(notice).take(NOTICES_MAX).collect();
-    Ok(stack([missed.unwrap_or_default(), notices, list]))
+    // The ledger's list does not say which member has placed an order.
+    let is_limited = !rows.is_empty() && Role::of(context.member()) == Role::Submit;
+    let limited =
+        is_limited.then(|| Role::Admin.needed_to("change the rentals and orders of others"));
+    Ok(stack([missed.unwrap_or_default(), notices, list, limited.unwrap_or_default()]))
 }
 
 /// Describes why and when a rental ended early. Returns `None` if it is still active, completed
@@ -113,7 +118,7 @@ pub(super) fn early_end_notice(agreement: &v1::Agreement, to_renter: bool) -> Op
 
 /// Renders the cost of ending a rental now, and the button that ends it.
 pub(super) fn end_form(context: &RequestContext, agreement: &v1::Agreement) -> Html {
-    stack([
+    let form = stack([
         paragraph(&termination::buyer_warning(agreement, context.status.now_ms, money::rounded)),
         widgets::button(
             context,
@@ -121,7 +126,8 @@ pub(super) fn end_form(context: &RequestContext, agreement: &v1::Agreement) -> H
             ("agreement", &agreement.id),
             (ButtonStyle::Danger, "End the rental"),
         ),
-    ])
+    ]);
+    context.restricted(Role::Submit, "end a rental", form)
 }
 
 /// Renders the form that extends a rental. Each choice holds a duration and its maximum cost.
@@ -151,7 +157,8 @@ pub(super) fn rental_item(
     machine: &v1::Machine,
 ) -> Html {
     let (id, end) = (hex::encode(&agreement.id), end_form(context, agreement));
-    let extension = extension_form(context, agreement);
+    let extension =
+        context.restricted(Role::Submit, "extend a rental", extension_form(context, agreement));
     html(
         "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Rented until {} at {} per hour. \
          You have used {} of the reserved {}. The machine supports {}.</p><p><a class=\"button\" \
@@ -174,6 +181,7 @@ pub(super) fn rental_item(
 
 async fn order_item(context: &RequestContext, order: &v1::Order) -> Result<Html> {
     let end = match order.job.is_empty() {
+        true if !context.permits(Role::Submit) => Role::Submit.needed_to("cancel an order"),
         true => widgets::button(
             context,
             "cancel-order",

@@ -9,6 +9,7 @@ use crate::{
     html::{Html, html},
     problem::Result,
     request_context::RequestContext,
+    roles::Role,
     site::{ask, stale},
     termination, units,
     widgets::{self, ButtonStyle, RENTAL_DURATIONS_S},
@@ -72,7 +73,13 @@ pub(super) async fn controls(
                         resume sharing. Pausing costs nothing.";
             let free =
                 stack([paragraph(&free), button("rest", ButtonStyle::Secondary, "Pause sharing")]);
-            let now = found.agreement.as_ref().map(|agreement| end_rental_form(context, agreement));
+            let now = found.agreement.as_ref().map(|agreement| {
+                context.restricted(
+                    Role::Owner,
+                    "end the rental",
+                    end_rental_form(context, agreement),
+                )
+            });
             collapsible(
                 &format!("back{}", hex::encode(&machine.id)),
                 "I need my computer back",
@@ -86,6 +93,8 @@ pub(super) async fn controls(
         None if hardware::fgemm(machine).is_some() => offer_form(context, machine).await?,
         None => Html::default(),
     };
+    let price = context.restricted(Role::Owner, "offer the machine or change its price", price);
+    let pause_controls = context.restricted(Role::Admin, "pause or resume it", pause_controls);
     let rewards = blocks::machine_rewards(context, machine).await?.unwrap_or_default();
     Ok(stack([state, containers(context, found).await, price, rewards, pause_controls]))
 }
@@ -180,7 +189,7 @@ fn container_advice(machine: &v1::Machine, reported: Option<&str>) -> Html {
 
 /// Renders the form that permanently removes a machine from the network.
 pub(super) fn removal_form(context: &RequestContext, machine: &v1::Machine) -> Html {
-    if machine.status == "revoked" {
+    if machine.status == "revoked" || !context.permits(Role::Owner) {
         return Html::default();
     }
     let what = "The machine's key is revoked, and its benchmarks and reliability record are lost \

@@ -10,6 +10,7 @@ use crate::{
     layout::{Page, Section},
     problem::{PageError, Result},
     request_context::RequestContext,
+    roles::Role,
     site::ask,
     units,
     widgets::{self, ButtonStyle, RENTAL_DURATIONS_S},
@@ -224,12 +225,20 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
     let Some(account) = &context.account else {
         return Ok(stack([choice, cost, widgets::sign_up_prompt(context, "rent")]));
     };
+    if !context.permits(Role::Submit) {
+        return Ok(stack([choice, cost, Role::Submit.needed_to("rent machines")]));
+    }
+    if let Some(member) = context.member().filter(|of| money::units(&of.available_today) < total) {
+        let available = money::at_least(money::units(&member.available_today));
+        let reason = format!("Your daily budget has only {available} MAI left for today.");
+        return Ok(stack([choice, cost, paragraph(&reason)]));
+    }
     if money::units(&account.balance) < total {
         let draw = format!(
             "Get {} MAI of test money",
             money::exact(actions::faucet_draw(&context.genesis))
         );
-        let draw = context.genesis.test_network.then(|| {
+        let draw = (context.genesis.test_network && context.permits(Role::Owner)).then(|| {
             widgets::button(
                 context,
                 "draw",
@@ -256,7 +265,7 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
     let button = widgets::form(
         "/do/rent",
         &hidden,
-        &Html::default(),
+        &widgets::project(context, None),
         (ButtonStyle::Primary, &format!("Rent for at most {at_most} MAI")),
     );
     Ok(stack([choice, cost, button]))

@@ -9,6 +9,7 @@ use crate::{
     layout::{Page, Section},
     problem::{PageError, Result},
     request_context::RequestContext,
+    roles::Role,
     site::ask,
     units,
     widgets::{self, ButtonStyle, current_value, input, select},
@@ -49,6 +50,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             stack([heading(TITLE, &LEAD), card("steps", "How it works", &steps)]),
         ));
     };
+    if !context.permits(Role::Owner) {
+        let reason = Role::Owner.needed_to("add machines to the account and offer them");
+        let content = stack([heading(TITLE, &LEAD), card("steps", "You are a member", &reason)]);
+        return Ok(Page::new(Section::Share, TITLE, content));
+    }
     let named = context
         .query
         .bytes("invitation", 8)

@@ -41,6 +41,10 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
         budgets: Some(budgets(&state.budgets())),
         used_state_bytes: state.used_state_bytes().0,
         unfunded_state_bytes: state.used_state_bytes().1,
+        requires_membership: state.requires_membership(),
+        suspended: state.suspended_accounts().take(1_000).map(|id| id.0.into()).collect(),
+        drained: state.drained_machines().take(1_000).map(|id| id.0.into()).collect(),
+        portal: state.portal().to_owned(),
         rules_version: state.rules_version(),
         nodes: state.nodes().map(node).collect(),
         proposals: state.proposals().map(proposal).collect(),
@@ -152,6 +156,27 @@ fn action(action: &Action) -> Kind {
         }
         Action::SetRetirement(policy) => Kind::SetRetirement(retirement(*policy)),
         Action::SetBudgets(limits) => Kind::SetBudgets(budgets(limits)),
+        Action::SuspendAccount { account, resumes } => Kind::SuspendAccount(v1::SuspendAccount {
+            account: account.0.into(),
+            resumes: *resumes,
+        }),
+        Action::AdmitAccounts(accounts) => Kind::AdmitAccounts(v1::AdmitAccounts {
+            accounts: accounts.iter().map(|id| id.0.into()).collect(),
+        }),
+        Action::SetMembership(is_required) => {
+            Kind::SetMembership(v1::SetMembership { is_required: *is_required })
+        }
+        Action::CancelJobs(jobs) => {
+            Kind::CancelJobs(v1::CancelJobs { jobs: jobs.iter().map(|id| id.0.into()).collect() })
+        }
+        Action::DrainMachine { machine, resumes } => {
+            Kind::DrainMachine(v1::DrainMachine { machine: machine.0.into(), resumes: *resumes })
+        }
+        Action::DeleteData { jobs, volumes } => Kind::DeleteData(v1::DeleteData {
+            jobs: jobs.iter().map(|id| id.0.into()).collect(),
+            volumes: volumes.iter().map(|id| id.0.into()).collect(),
+        }),
+        Action::SetPortal(url) => Kind::SetPortal(v1::SetPortal { url: url.clone() }),
         Action::PardonMachine(machine) => {
             Kind::PardonMachine(v1::PardonMachine { machine: machine.0.into() })
         }

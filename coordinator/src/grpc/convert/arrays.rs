@@ -31,6 +31,8 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
     let shown = shown_state(state, row);
     let (closed, fault) = closed.filter(|_| shown.closed()).unwrap_or_default();
     v1::Job {
+        member: state.attribution(row.id).map(|of| of.name.clone()).unwrap_or_default(),
+        project: state.attribution(row.id).map(|of| of.project.clone()).unwrap_or_default(),
         id: row.id.0.to_vec(),
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),

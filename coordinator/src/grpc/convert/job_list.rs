@@ -36,6 +36,8 @@ struct Filter<'a> {
     /// A part of the name, in lower case.
     name_part: String,
     states: Vec<&'static str>,
+    /// The member's label and the project. An empty one accepts all.
+    labels: [&'a str; 2],
 }
 
 impl<'a> Filter<'a> {
@@ -63,7 +65,13 @@ impl<'a> Filter<'a> {
             states.retain(|state| *state == request.state);
         }
         let exact_name = Some(request.exact_name.as_str()).filter(|name| !name.is_empty());
-        Ok(Self { owner, exact_name, name_part: request.name.to_lowercase(), states })
+        Ok(Self {
+            owner,
+            exact_name,
+            name_part: request.name.to_lowercase(),
+            states,
+            labels: [&request.member, &request.project],
+        })
     }
 
     fn accepts(&self, owner: &[u8], name: &str, state: &str) -> bool {
@@ -71,6 +79,13 @@ impl<'a> Filter<'a> {
             && self.states.contains(&state)
             && self.exact_name.is_none_or(|exact| exact == name)
             && (self.name_part.is_empty() || name.to_lowercase().contains(&self.name_part))
+    }
+
+    fn accepts_labels(&self, member: &str, project: &str) -> bool {
+        self.labels
+            .iter()
+            .zip([member, project])
+            .all(|(wanted, own)| wanted.is_empty() || *wanted == own)
     }
 
     /// Returns the lists of retired jobs that have all matching ones.
@@ -82,7 +97,9 @@ impl<'a> Filter<'a> {
 
     /// Whether every job in those lists matches.
     fn is_indexed(&self) -> bool {
-        self.name_part.is_empty() && (self.exact_name.is_none() || self.owner.is_some())
+        self.accepts_labels("", "")
+            && self.name_part.is_empty()
+            && (self.exact_name.is_none() || self.owner.is_some())
     }
 }
 
@@ -134,6 +151,13 @@ pub(crate) fn job_list(
     for found in paging::merged(resident, reader.list(&lists, &places)) {
         let (order, listed) = found?;
         let mut summary = None;
+        if let Listed::Resident(job) = listed {
+            let (member, project) =
+                view.attribution(job).map_or(("", ""), |of| (&of.name, &of.project));
+            if !filter.accepts_labels(member, project) {
+                continue;
+            }
+        }
         if let Listed::Retired(position) = listed {
             scan.count_row()?;
             if skipped == request.skip || !filter.is_indexed() {
@@ -144,11 +168,10 @@ pub(crate) fn job_list(
                     }
                     record => record?,
                 };
-                if !record
-                    .job
-                    .as_ref()
-                    .is_some_and(|of| filter.accepts(&of.owner, &of.name, &of.state))
-                {
+                if !record.job.as_ref().is_some_and(|of| {
+                    filter.accepts(&of.owner, &of.name, &of.state)
+                        && filter.accepts_labels(&of.member, &of.project)
+                }) {
                     continue;
                 }
                 summary = record.id.as_slice().try_into().ok().map(JobId);

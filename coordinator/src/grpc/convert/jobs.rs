@@ -84,6 +84,9 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         row.members.iter().map(|member| (member.machine, &member.key)).collect();
     let cut = state.job_cut(row.id);
     v1::Job {
+        member: state.attribution(row.id).map(|of| of.name.clone()).unwrap_or_default(),
+        project: state.attribution(row.id).map(|of| of.project.clone()).unwrap_or_default(),
+        in_house: state.is_in_house(row.id),
         rounds_ordered: cut.map_or(0, |cut| cut.rounds_ordered),
         rollback_rounds: state.rollback_rounds(row.id).to_vec(),
         steps: state.step_summary(row.id).map(step_state),

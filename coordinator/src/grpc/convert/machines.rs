@@ -144,6 +144,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         encryption: state.abilities(row.id).contains(Abilities::ENCRYPTION),
         shares_inputs: state.abilities(row.id).contains(Abilities::SHARES_INPUTS),
         marked_answers: state.abilities(row.id).contains(Abilities::MARKED_ANSWERS),
+        delegated_keys: state.abilities(row.id).contains(Abilities::DELEGATED_KEYS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),

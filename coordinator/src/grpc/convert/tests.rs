@@ -54,7 +54,7 @@ pub(crate) fn state(kinds: Vec<Kind>) -> State {
         method: "commands".to_owned(),
         command_id: vec![1; 16],
         expires_ms: 100,
-        payload: Batch { commands, linked: false }.encode_to_vec(),
+        payload: Batch { commands, linked: false, project: String::new() }.encode_to_vec(),
         signature: vec![0; 64],
     };
     let entry = LogEntry {
@@ -96,6 +96,9 @@ fn an_account_and_its_machine_are_converted() {
     assert_eq!(
         account(&state, row),
         v1::Account {
+            key_status: String::new(),
+            member: None,
+            suspended: false,
             id: owner.0.to_vec(),
             key: KEY.to_vec(),
             role: "user".to_owned(),

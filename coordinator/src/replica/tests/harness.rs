@@ -338,7 +338,12 @@ impl TestCluster {
 
     pub(super) fn submit(&mut self, to: u64, caller: Caller, by: &Signer, kinds: Vec<Kind>) {
         let commands = kinds.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
-        self.submit_payload(to, caller, by, v1::Batch { commands, linked: false }.encode_to_vec());
+        self.submit_payload(
+            to,
+            caller,
+            by,
+            v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec(),
+        );
     }
 
     /// Submits an envelope so large that few fit into an entry. Ingress validation would refuse it,

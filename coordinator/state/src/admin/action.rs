@@ -1,6 +1,6 @@
 //! Validation and execution of administrative actions.
 
-use super::rights::Right;
+use super::{oversight, rights::Right};
 use crate::{
     blocks,
     context::Context,
@@ -29,6 +29,10 @@ impl Action {
             | Action::PromoteNode(_)
             | Action::RemoveNode(_)
             | Action::ReplaceNode { .. }
+            | Action::AdmitAccounts(_)
+            | Action::SuspendAccount { .. }
+            | Action::CancelJobs(_)
+            | Action::DrainMachine { .. }
             | Action::SetNodeAddress { .. } => Right::ProposeOperations,
             // Any participant may propose a benchmark campaign whose reward it pays itself.
             Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::Participate,
@@ -48,6 +52,9 @@ impl Action {
             | Action::SetBudgets(_)
             | Action::SetPowerPolicy(_)
             | Action::PardonMachine(_)
+            | Action::SetMembership(_)
+            | Action::DeleteData { .. }
+            | Action::SetPortal(_)
             | Action::Money { .. }
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
         }
@@ -85,7 +92,14 @@ impl Action {
             | Action::SetStoragePrice(_)
             | Action::SetRetirement(_)
             | Action::SetBudgets(_)
+            | Action::AdmitAccounts(_)
+            | Action::SetMembership(_)
+            | Action::SetPortal(_)
             | Action::SetDisagreement { .. } => Ok(()),
+            Action::SuspendAccount { account, .. } => oversight::check_suspension(state, *account),
+            Action::CancelJobs(jobs) => oversight::check_cancellation(state, jobs),
+            Action::DrainMachine { machine, .. } => oversight::check_drain(state, *machine),
+            Action::DeleteData { jobs, volumes } => oversight::check_deletion(state, jobs, volumes),
             Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
             Action::PardonMachine(machine) => presence::check_pardon(state, *machine),
             Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
@@ -200,6 +214,24 @@ impl Action {
                 state.budgets.set_limits(*budgets);
                 ctx.event("policy.budgets", [0; 20], "The budgets for state and log have changed.");
             }
+            Action::SuspendAccount { account, resumes } => {
+                oversight::suspend(state, ctx, *account, *resumes)
+            }
+            Action::AdmitAccounts(accounts) => oversight::admit(state, ctx, accounts),
+            Action::SetMembership(is_required) => {
+                oversight::change_membership(state, |of| of.is_required = *is_required);
+                let text = if *is_required { "closed to all but its members" } else { "open" };
+                ctx.event("policy.membership", [0; 20], format!("The network is {text}."));
+            }
+            Action::SetPortal(url) => {
+                oversight::change_membership(state, |of| of.portal.clone_from(url));
+                ctx.event("policy.portal", [0; 20], format!("The portal's URL is {url:?}."));
+            }
+            Action::CancelJobs(jobs) => oversight::cancel_jobs(state, ctx, jobs),
+            Action::DrainMachine { machine, resumes } => {
+                oversight::drain(state, ctx, *machine, *resumes)
+            }
+            Action::DeleteData { jobs, volumes } => oversight::delete(state, ctx, jobs, volumes),
             Action::PardonMachine(machine) => presence::pardon(state, ctx, *machine),
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);
@@ -298,6 +330,7 @@ fn check_role(state: &State, account: AccountId, role: AccountRole) -> Result<()
         (_, AccountRole::Admin) if row.key.is_none() => {
             bad("the account's owner has not opened it yet")
         }
+        (_, AccountRole::Admin) if state.is_suspended(account) => bad("the account is suspended"),
         (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => {
             bad("the network already has the maximum of 64 admins")
         }

@@ -14,6 +14,8 @@
 
 use super::{change, contingent, pay, per_second, preemption};
 use crate::{
+    access::{attribution, spending, tables::Reservation},
+    accounting::work,
     arrays::{returns, tenancy},
     closing::CloseReason,
     command::market::EndAgreement,
@@ -194,6 +196,8 @@ pub(crate) fn close(
     let has_ended = array.is_some_and(|row| row.state.closed() && state.is_interactive(row.id));
     let next = next.filter(|_| !has_ended);
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
+    let usage = work::of_rental(state, row);
+    work::record(state, usage);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) =
             (online_ms, None, None, None);
@@ -203,6 +207,11 @@ pub(crate) fn close(
     pay::close(state, ctx, agreement, earned);
     let refunded = if next.is_some() { Money::ZERO } else { remainder };
     orders::refund(state, ctx, Parties { agreement, buyer, seller }, refunded);
+    if let Some(order) = &next {
+        attribution::inherit(state, agreement.0, order.id.0);
+        spending::pass_on(state, agreement.0, order.id.0, order.money);
+    }
+    spending::close(state, Reservation::Rental(agreement.0));
     reliability::agreement_closed(
         state,
         agreement,
@@ -306,9 +315,7 @@ fn replacement_order(
     } else {
         format!("owner != \"{lost}\"")
     };
-    let text =
-        if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
-    let query = Query::parse(&text).ok()?;
+    let query = asked.query.and(&other)?;
     let id = reorder_id(agreement);
     // The preference is dropped: the remaining money covers a machine at the old price, not
     // necessarily the preferred one.

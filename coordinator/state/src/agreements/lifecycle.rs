@@ -3,6 +3,7 @@
 
 use super::{change, contingent, pay, preemption};
 use crate::{
+    access::{attribution, sellers, spending},
     arrays::returns,
     command::market::{AgreementStarted, RenewAgreement},
     context::Context,
@@ -85,6 +86,8 @@ pub(crate) fn begin(
     );
     ctx.event("agreement.made", id, text);
     state.agreements.rows.insert(row);
+    attribution::inherit(state, order.id.0, id.0);
+    spending::pass_on(state, order.id.0, id.0, held);
     queue::agreement_made(state, id, order.array);
     state.pools.record_sale(matched.machine, Earning::Agreement(id));
     if let Some(array) = order.array {
@@ -197,7 +200,8 @@ pub(crate) fn renew(
         return Refusal::NoRenewal.into();
     }
     let (offer, price, fee_bp, held) = (row.offer, row.price_per_hour, row.fee_bp, row.held);
-    if let Err(refusal) = check_offer(state, offer, duration_s, end_ms) {
+    let allowed = sellers::check(state, ctx, account, row.seller);
+    if let Err(refusal) = allowed.and_then(|()| check_offer(state, offer, duration_s, end_ms)) {
         return refusal.into();
     }
     let Some(whole) = pricing::price_of([price], duration_s, fee_bp) else {

@@ -24,7 +24,7 @@ use std::{
 /// The size in bytes above which an envelope is not kept for an account or a machine, which would be forever.
 const PERMANENT_BYTES_MAX: usize = 16 << 10;
 
-/// The id of a job, an account or a machine.
+/// The id of a job, an account or a machine. A delegated key has the id that its own account would have.
 type Subject = [u8; 20];
 
 /// Returns the hashes of a subject's envelopes, each with whether it is the job's submission.
@@ -67,20 +67,24 @@ pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcom
             budgets::charge(state, ctx.now_ms, account, envelope.len() as u64);
         }
     }
-    subjects
-        .into_iter()
-        .for_each(|(_, subject, is_submission)| add_use(state, subject, hash, is_submission));
+    // A delegated key's signature proves nothing without the envelopes that have delegated it.
+    let delegation =
+        state.delegated_key(&ctx.key).map(|_| AccountId::of_key(&state.cluster_id, &ctx.key));
+    for (_, subject, is_submission) in subjects {
+        add_use(state, subject, hash, is_submission);
+        delegation.into_iter().for_each(|key| inherit(state, key.0, subject));
+    }
 }
 
-/// Lets the envelopes of a recurring job authorise one of its runs.
-pub(super) fn inherit(state: &mut State, template: JobId, run: JobId) {
-    for (hash, is_submission) in of(state, template.0).collect::<Vec<_>>() {
-        add_use(state, run.0, hash, is_submission);
+/// Lets the envelopes of one subject authorise another, such as those of a recurring job one of its runs.
+pub(super) fn inherit(state: &mut State, from: Subject, to: Subject) {
+    for (hash, is_submission) in of(state, from).collect::<Vec<_>>() {
+        add_use(state, to, hash, is_submission);
     }
 }
 
 /// Forgets the envelopes that only this subject has needed.
-pub(super) fn release(state: &mut State, subject: Subject) {
+pub(crate) fn release(state: &mut State, subject: Subject) {
     for (hash, _) in of(state, subject).collect::<Vec<_>>() {
         state.arrays.envelope_uses.remove(&(subject, hash));
         match state.arrays.envelopes.get_mut(&hash) {

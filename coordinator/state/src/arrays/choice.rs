@@ -7,11 +7,13 @@
 use super::{
     gang::{self, GangPlacement},
     matching::{self, Matcher},
-    run_queue::{self, QUEUE_SCANNED_MAX},
+    member_shares,
+    run_queue::QUEUE_SCANNED_MAX,
     throttle,
 };
 use crate::{
     ids::{JobId, MachineId},
+    jobs::in_house,
     rows::arrays::ArrayRow,
     state::State,
 };
@@ -19,6 +21,8 @@ use crate::{
 /// The maximum number of an account's jobs that a machine scans, including those at their limit of
 /// running tasks.
 const THROTTLED_SCANNED_MAX: usize = 1_024;
+/// The maximum number of jobs of all members of one team that a machine considers.
+const TEAM_SCANNED_MAX: usize = 4_096;
 
 /// The next action of an idle machine.
 #[derive(Debug)]
@@ -30,8 +34,8 @@ pub(super) enum Choice {
     Backfill(JobId),
     /// The machine is the last one that a gang needs, so the gang starts.
     StartGang(GangPlacement),
-    /// The machine stays idle to wait for a gang, which is a job whose tasks must all start
-    /// together.
+    /// The machine stays idle to wait for an in-house training or for a gang, which is a job whose tasks
+    /// must all start together.
     Wait,
 }
 
@@ -40,14 +44,15 @@ pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
     let seeker = Matcher::of(state, machine)?;
     let mut start_ms = None;
     for user in matching::users(state, machine) {
-        let turns = state
-            .arrays
-            .run_queue
-            .range(run_queue::keys_of(user))
-            .take(THROTTLED_SCANNED_MAX)
-            .map(|((.., job), ())| *job)
-            .filter(|job| throttle::admits(state, *job, machine))
-            .take(QUEUE_SCANNED_MAX);
+        if start_ms.is_none() && in_house::awaits(state, user, seeker.row) {
+            return Some(Choice::Wait);
+        }
+        let front = |queue: member_shares::Queue| {
+            let scanned = queue.jobs(state).take(THROTTLED_SCANNED_MAX);
+            scanned.filter(|job| throttle::admits(state, *job, machine)).take(QUEUE_SCANNED_MAX)
+        };
+        let turns =
+            member_shares::queues(state, user).into_iter().flat_map(front).take(TEAM_SCANNED_MAX);
         for row in
             turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job))
         {

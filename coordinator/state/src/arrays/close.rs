@@ -7,7 +7,7 @@ use super::{
 use crate::{
     closing::CloseReason,
     context::Context,
-    ids::{AccountId, JobId, MachineId},
+    ids::{JobId, MachineId},
     leases, limits,
     outcome::{Outcome, Refusal},
     records::queue,
@@ -15,20 +15,12 @@ use crate::{
     state::State,
 };
 
-/// Cancels an array job at its owner's request.
-pub(crate) fn cancel(
-    state: &mut State,
-    ctx: &mut Context,
-    owner: AccountId,
-    job: JobId,
-) -> Outcome {
+/// Cancels an array job. `reason` says who has asked for that, unless it was the owner.
+pub(crate) fn cancel(state: &mut State, ctx: &mut Context, job: JobId, reason: &str) -> Outcome {
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
-    if row.owner != owner {
-        return Refusal::NotYourJob.into();
-    }
     match row.state {
         ArrayState::Waiting | ArrayState::Running | ArrayState::Scheduled => {
-            close(state, ctx, job, CloseReason::Buyer, "");
+            close(state, ctx, job, CloseReason::Buyer, reason);
             Outcome::DONE
         }
         ArrayState::Cancelled => Outcome::DONE,

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    ids::{AccountId, JobId, MachineId},
+    ids::{JobId, MachineId},
     leases,
     rows::{
         arrays::{ArrayLease, ArrayRow, LeaseState},
@@ -28,7 +28,7 @@ use crate::{
     },
     state::State,
 };
-use std::{cmp::Reverse, collections::BTreeMap, iter};
+use std::{cmp::Reverse, iter};
 
 /// The maximum number of machines that are scanned to place one gang (a job whose tasks all run at
 /// once).
@@ -40,28 +40,6 @@ pub(super) struct GangPlacement {
     /// The id of the gang-scheduled job that is being placed.
     pub(super) job: JobId,
     machines: Vec<(MachineId, u32)>,
-}
-
-/// The number of borrowed cores that a gang would use, per lender.
-#[derive(Default)]
-struct BorrowedCores(BTreeMap<AccountId, u32>);
-
-impl BorrowedCores {
-    /// Adds a machine if the loan's limits allow it, and returns whether they do. If `now` is set,
-    /// the cores that the borrower already uses count too.
-    fn admits(&mut self, state: &State, user: AccountId, machine: MachineId, now: bool) -> bool {
-        let Some(row) = state.machines.get(&machine).filter(|row| row.agreement.is_none()) else {
-            return true;
-        };
-        let cores = state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores);
-        let all = self.0.entry(row.owner).or_default();
-        let more = all.saturating_add(cores);
-        let admits = lending::may_use_cores(state, row.owner, user, more, now);
-        if admits {
-            *all = more;
-        }
-        admits
-    }
 }
 
 /// Returns the machines that a gang's owner has or borrows and that could run its tasks on this
@@ -110,7 +88,7 @@ fn place_on(
         ranking.sort(state, &mut others);
     }
     let (mut left, mut lent, mut machines) =
-        (row.spec.chunks().count(), BorrowedCores::default(), Vec::new());
+        (row.spec.chunks().count(), lending::BorrowedCores::default(), Vec::new());
     for machine in iter::once(machine).chain(others) {
         if left > 0 && lent.admits(state, row.owner, machine, true) {
             let tasks = concurrency(state, row.id, machine).min(left);
@@ -129,7 +107,7 @@ pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
 }
 
 fn start_ms_on(state: &State, row: &ArrayRow, network: NetworkKind) -> Option<u64> {
-    let mut lent = BorrowedCores::default();
+    let mut lent = lending::BorrowedCores::default();
     let free = eligible_machines(state, row, network)
         .filter(|machine| lent.admits(state, row.owner, *machine, false))
         .map(|machine| {

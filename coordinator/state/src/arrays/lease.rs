@@ -1,10 +1,15 @@
 //! Array leases. A lease assigns a range of chunks to one machine and tracks its progress.
 
-use super::{copies, grace, lending, parallel_leases, remaining, run_queue};
+use super::{
+    copies, grace, lending, member_limits, member_shares, parallel_leases, remaining, run_queue,
+    usage,
+};
 use crate::{
+    accounting::work,
     catalog::royalties,
     context::Context,
-    ids::{AgreementId, JobId, MachineId},
+    ids::{AccountId, AgreementId, JobId, MachineId},
+    rows::access::OWN_KEY,
     rows::{
         arrays::{
             ArrayLease, ArrayRow, ArrayState, LeaseState, SPEED_SHIFT, SpeculativeTwin, expected_ms,
@@ -53,6 +58,9 @@ pub(super) fn on_finished(state: &mut State, now_ms: u64, machine: MachineId) {
 
 /// Removes a lease with its timers and index entries, and returns it.
 pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<ArrayLease> {
+    let unreported =
+        usage::of_unreported(state, (job, attempt), state.arrays.leases.get(&(job, attempt))?);
+    work::record(state, unreported);
     let lease = state.arrays.leases.remove(&(job, attempt))?;
     if lease.deadline_ms > 0 {
         state.timers.cancel(lease.deadline_ms, Timer::Lease { job, attempt });
@@ -83,11 +91,30 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
                 std::mem::take(&mut member.lent),
                 state.head.now_ms().saturating_sub(member.counted_ms),
             );
-            lending::record_usage(state, lease.machine, owner, cores, ms);
+            record_time(state, (job, lease.machine), (owner, cores), ms);
             lending::release_cores(state, lease.machine, owner, cores);
+            member_shares::release(state, job);
         }
     }
+    if state.submitter(job) != OWN_KEY {
+        let is_active = state.array_leases(job).next().is_some();
+        member_limits::set_active(state, job, is_active);
+        member_limits::on_freed(state, job);
+    }
     Some(lease)
+}
+
+/// Charges the last `ms` milliseconds of a machine to a job's loan of `lent` cores, to its member and to its usage.
+fn record_time(
+    state: &mut State,
+    (job, machine): (JobId, MachineId),
+    (owner, lent): (AccountId, u32),
+    ms: u64,
+) {
+    lending::record_usage(state, machine, owner, lent, ms);
+    member_shares::record(state, job, machine, ms);
+    let usage = usage::of_model(state, (job, machine), ms);
+    work::record(state, usage);
 }
 
 /// Adds a range of chunks to the job's pending ranges, merging it with its neighbours. Does nothing
@@ -155,6 +182,10 @@ pub(super) fn grant(
     let mut member = existing.unwrap_or_default();
     if member.lent == 0 {
         member.lent = lending::acquire_cores(state, machine, owner);
+    }
+    if member.leases == 0 {
+        member_shares::acquire(state, job);
+        member_limits::set_active(state, job, true);
     }
     // A queued lease's time starts at the latest deadline of the leases before it.
     let others = parallel_leases::leases_of(state, machine)
@@ -264,7 +295,7 @@ pub(super) fn measure(state: &mut State, now_ms: u64, job: JobId, machine: Machi
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         row.speed = row.speed.saturating_sub(old).saturating_add(new);
         let owner = row.owner;
-        lending::record_usage(state, machine, owner, lent, ms);
+        record_time(state, (job, machine), (owner, lent), ms);
     }
 }
 

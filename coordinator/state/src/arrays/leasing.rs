@@ -94,7 +94,8 @@ pub(super) fn take(
     let first_run = state.arrays.waiting.range((job, 0)..=(job, u32::MAX)).next();
     let ((_, first), waiting) = first_run.map(|(key, count)| (*key, *count))?;
     let member = state.arrays.members.get(&(job, machine)).copied().unwrap_or_default();
-    let others_wait = sharing::others_wait(state, machine, state.arrays.rows.get(&job)?.owner);
+    let others_wait =
+        sharing::others_wait(state, machine, (state.arrays.rows.get(&job)?.owner, job));
     let allowed = match throttle::allowance(state, job, machine) {
         Allowance::Unlimited => u32::MAX,
         Allowance::Chunks(chunks) => chunks,

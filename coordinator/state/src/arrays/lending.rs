@@ -1,126 +1,125 @@
-//! Loans: machines that an account shares with other accounts free of charge, as in a laboratory or
-//! a company. The users get a weighted fair share: the account with the least recent usage relative
-//! to its weight goes first.
-//!
-//! Both sides must agree to a loan, because the lender runs the borrower's programs and the
-//! borrower exposes its programs and files to the lender. The worker's `programs` setting still
-//! applies, and a rented machine is used only by its buyer.
+//! The fair sharing of machines that are lent (`loans.rs`). The account with the least recent usage relative
+//! to its weight goes first. The worker's `programs` setting still applies, and a rented machine is used only
+//! by its buyer.
 
 use super::run_queue::{self, QUEUE_SCANNED_MAX};
 use crate::{
-    command::arrays::{BorrowMachines, LendMachines},
+    budgets,
     ids::{AccountId, JobId, MachineId},
     invariants::ensure,
-    outcome::{Detail, Outcome, Refusal},
-    rows::{accounts::AccountRole, arrays::LoanRow, time::Timer},
+    rows::{
+        arrays::{LoanRow, RunQueueKey},
+        time::Timer,
+    },
     state::State,
+    table::Table,
 };
 use matrixai_protocol::calendar::format_utc;
-use std::{iter, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    ops::RangeInclusive,
+};
 
-/// The maximum fair-share weight that a machine owner can give to an account that borrows its
-/// machines.
-const WEIGHT_MAX: u32 = 1_000;
-/// The maximum number of accounts that an account lends to (itself included), and the maximum
-/// number that it borrows from.
-const LOANS_MAX: usize = 64;
-
-/// Creates or changes a loan, or ends it if the weight is 0. A loan to the owner's own account sets
-/// the owner's share.
-pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Outcome {
-    let LendMachines { to, weight, cores_max, hours_max } = cmd;
-    let bad = |reason| Refusal::BadLimits(Detail::new(reason)).into();
-    if weight > WEIGHT_MAX {
-        return bad("a loan's weight must be at most 1,000");
-    }
-    match state.accounts.get(&to).map(|row| row.role) {
-        None => return Refusal::UnknownAccount.into(),
-        Some(AccountRole::System) => return Refusal::SystemAccount.into(),
-        Some(
-            AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor,
-        ) => {}
-    }
-    let existing = state.arrays.loans.get(&(owner, to)).copied();
-    if weight == 0 {
-        if to == owner {
-            return bad("the owner's own weight must be at least 1");
-        }
-        if existing.is_none_or(|row| row.weight == 0) {
-            return Refusal::NotLent.into();
-        }
-        state.arrays.borrowed.remove(&(to, owner));
-    } else if existing.is_none() {
-        // From the first loan on, the owner's own usage is counted like the borrowers'.
-        let own = if to == owner { None } else { Some(owner) };
-        let new =
-            own.into_iter().filter(|own| !state.arrays.loans.contains(&(owner, *own))).chain([to]);
-        let new: Vec<AccountId> = new.collect();
-        if state.arrays.loans.range(keys_of(owner)).count().saturating_add(new.len()) > LOANS_MAX {
-            return bad("an account can lend machines to at most 63 other accounts");
-        }
-        for to in new {
-            state.arrays.loans.insert(
-                (owner, to),
-                LoanRow { weight: 1, accepted: to == owner, ..LoanRow::default() },
-            );
-        }
-    }
-    if let Some(row) = state.arrays.loans.get_mut(&(owner, to)) {
-        (row.weight, row.cores_max, row.hours_max) = (weight, cores_max, hours_max);
-        row.accepted &= weight > 0;
-    }
-    remove_if_ended(state, owner, to);
-    wake_machines(state, to);
-    Outcome::DONE
-}
-
-/// Accepts another account's offer to lend its machines free of charge, or stops using those
-/// machines.
-pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) -> Outcome {
-    let BorrowMachines { lender: owner, ends } = cmd;
-    if user != owner && !ends && state.arrays.borrowed.range(keys_of(user)).count() >= LOANS_MAX {
-        return Refusal::BadLimits(Detail::new(
-            "an account can borrow machines from at most 64 accounts",
-        ))
-        .into();
-    }
-    let Some(row) = state.arrays.loans.get_mut(&(owner, user)).filter(|row| row.weight > 0) else {
-        return Refusal::NotLent.into();
-    };
-    if user == owner {
-        return Outcome::DONE;
-    }
-    row.accepted = !ends;
-    if ends {
-        state.arrays.borrowed.remove(&(user, owner));
-    } else {
-        state.arrays.borrowed.insert((user, owner), ());
-        wake_machines(state, user);
-    }
-    Outcome::DONE
-}
-
-/// Returns the accounts that may run the next tasks on one of `owner`'s machines, in fair-share
+/// Returns the accounts with open work that may run the next tasks on one of `owner`'s machines, in fair-share
 /// order.
 pub(super) fn fair_share_order(state: &State, owner: AccountId, cores: u32) -> Vec<AccountId> {
     if !state.arrays.loans.contains(&(owner, owner)) {
         return vec![owner];
     }
-    let rows = state
-        .arrays
-        .loans
-        .range(keys_of(owner))
-        .filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
+    let trainers = join(state, owner, |first| state.jobs.next_waiting_account(first));
+    let with_tasks = [&state.arrays.run_queue, &state.arrays.tails]
+        .map(|queue| borrowers_in(state, owner, queue));
+    let users: BTreeSet<AccountId> = with_tasks.into_iter().flatten().chain(trainers).collect();
+    let rows =
+        users.into_iter().filter_map(|user| Some((user, state.arrays.loans.get(&(owner, user))?)));
+    let rows = rows.filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
     // When accounts are tied in the fair-share order, the machine's owner comes first.
-    let turns = rows
-        .map(|((_, user), row)| (row.fair_share_rank(state.head.now_ms()), *user != owner, *user));
+    let turns =
+        rows.map(|(user, row)| (row.fair_share_rank(state.head.now_ms()), user != owner, user));
     let mut turns: Vec<(u128, bool, AccountId)> = turns.collect();
     turns.sort_unstable();
     turns.into_iter().map(|(.., user)| user).collect()
 }
 
+/// Returns the accounts that have a loan from `owner` and a job in a queue, in order of id.
+pub(super) fn borrowers_in<'a>(
+    state: &'a State,
+    owner: AccountId,
+    queue: &'a Table<RunQueueKey, (), 64>,
+) -> impl Iterator<Item = AccountId> {
+    join(state, owner, |first| {
+        queue.range(*run_queue::keys_of(first).start()..).next().map(|((user, ..), ())| *user)
+    })
+}
+
+/// Returns the accounts that have a loan from `owner` and are in another set, whose first account from a given
+/// one on `seek` finds. Each side skips ahead to the other, so the work follows the smaller of them.
+fn join(
+    state: &State,
+    owner: AccountId,
+    seek: impl Fn(AccountId) -> Option<AccountId>,
+) -> impl Iterator<Item = AccountId> {
+    let mut loans = state.arrays.loans.range(keys_of(owner));
+    iter::from_fn(move || {
+        loop {
+            let borrower = loans.next()?.0.1;
+            let next = seek(borrower)?;
+            if next == borrower {
+                return Some(borrower);
+            }
+            loans = state.arrays.loans.range((owner, next)..=*keys_of(owner).end());
+        }
+    })
+}
+
+/// Returns whether a job works on a machine that its owner has borrowed from `lender`.
+pub(crate) fn runs_on_loan_from(state: &State, job: JobId, lender: AccountId) -> bool {
+    let is_lent = |machine: MachineId| {
+        state
+            .machines
+            .get(&machine)
+            .is_some_and(|row| row.owner == lender && row.agreement.is_none())
+    };
+    // The lease of a rental that has just ended lasts for a grace period, but was never borrowed.
+    let was_lent =
+        state.owner_of(job).is_some_and(|user| state.arrays.loans.contains(&(lender, user)));
+    let mut machines = state.array_leases(job).map(|(_, lease)| lease.machine);
+    was_lent
+        && (machines.any(is_lent)
+            || state.jobs.borrowed_by(job).iter().any(|of| is_lent(of.machine)))
+}
+
+/// The number of borrowed cores that a gang or a training would use, per lender.
+#[derive(Debug, Default)]
+pub(crate) struct BorrowedCores(BTreeMap<AccountId, u32>);
+
+impl BorrowedCores {
+    /// Adds a machine if the loan's limits allow it, and returns whether they do. If `now` is set,
+    /// the cores that the borrower already uses count too.
+    pub(crate) fn admits(
+        &mut self,
+        state: &State,
+        user: AccountId,
+        machine: MachineId,
+        now: bool,
+    ) -> bool {
+        let Some(row) = state.machines.get(&machine).filter(|row| row.agreement.is_none()) else {
+            return true;
+        };
+        let cores = state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores);
+        let all = self.0.entry(row.owner).or_default();
+        let more = all.saturating_add(cores);
+        let admits = may_use_cores(state, row.owner, user, more, now);
+        if admits {
+            *all = more;
+        }
+        admits
+    }
+}
+
 /// Returns the accounts whose machines `user` may use: itself and its lenders.
-pub(super) fn lenders(state: &State, user: AccountId) -> impl Iterator<Item = AccountId> {
+pub(crate) fn lenders(state: &State, user: AccountId) -> impl Iterator<Item = AccountId> {
     iter::once(user)
         .chain(state.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner))
 }
@@ -133,7 +132,7 @@ pub(super) fn own_machines(state: &State, owner: AccountId) -> impl Iterator<Ite
 }
 
 /// Returns an account's own, rented and borrowed machines that are available and accept array jobs.
-pub(super) fn usable_machines(state: &State, user: AccountId) -> impl Iterator<Item = MachineId> {
+pub(crate) fn usable_machines(state: &State, user: AccountId) -> impl Iterator<Item = MachineId> {
     lenders(state, user).flat_map(|owner| own_machines(state, owner))
 }
 
@@ -144,7 +143,7 @@ pub(super) fn is_lent(state: &State, owner: AccountId, user: AccountId) -> bool 
 
 /// Returns whether `user` may use this many cores of `owner`'s machines. If `in_addition` is set,
 /// the cores already in use count too.
-pub(super) fn may_use_cores(
+fn may_use_cores(
     state: &State,
     owner: AccountId,
     user: AccountId,
@@ -186,7 +185,7 @@ pub(super) fn is_counted(state: &State, machine: MachineId, user: AccountId) -> 
 
 /// Records that an account starts to use a machine. Returns the number of cores that count against
 /// its loan.
-pub(super) fn acquire_cores(state: &mut State, machine: MachineId, user: AccountId) -> u32 {
+pub(crate) fn acquire_cores(state: &mut State, machine: MachineId, user: AccountId) -> u32 {
     let owner =
         state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
     let (now_ms, cores) = (
@@ -202,7 +201,7 @@ pub(super) fn acquire_cores(state: &mut State, machine: MachineId, user: Account
 }
 
 /// Records that an account has used `cores` cores of a machine for the last `ms` milliseconds.
-pub(super) fn record_usage(
+pub(crate) fn record_usage(
     state: &mut State,
     machine: MachineId,
     user: AccountId,
@@ -237,7 +236,7 @@ pub(super) fn record_wait(
 
 /// Records that an account has released cores of a machine. Their usage must already be counted up
 /// to now.
-pub(super) fn release_cores(state: &mut State, machine: MachineId, user: AccountId, cores: u32) {
+pub(crate) fn release_cores(state: &mut State, machine: MachineId, user: AccountId, cores: u32) {
     let now_ms = state.head.now_ms();
     let owner = state.machines.get(&machine).map(|row| row.owner);
     let Some(owner) = owner.filter(|_| cores > 0) else { return };
@@ -277,14 +276,15 @@ pub(crate) fn wake_machines(state: &mut State, user: AccountId) {
 }
 
 /// Removes a loan that has ended once none of its cores are in use.
-fn remove_if_ended(state: &mut State, owner: AccountId, user: AccountId) {
+pub(super) fn remove_if_ended(state: &mut State, owner: AccountId, user: AccountId) {
     if state.arrays.loans.get(&(owner, user)).is_some_and(|row| row.weight == 0 && row.cores == 0) {
         state.arrays.loans.remove(&(owner, user));
+        budgets::release(state, owner, budgets::LOAN_BYTES);
     }
 }
 
 /// Returns the key range of an account's rows in the tables of loans and of borrowings.
-fn keys_of(account: AccountId) -> RangeInclusive<(AccountId, AccountId)> {
+pub(super) fn keys_of(account: AccountId) -> RangeInclusive<(AccountId, AccountId)> {
     (account, AccountId([0; 20]))..=(account, AccountId([0xff; 20]))
 }
 
@@ -305,7 +305,7 @@ impl State {
 /// Checks that each loan counts exactly the cores that jobs are using, and that accepted loans are
 /// indexed by borrower.
 pub(super) fn check(state: &State) -> Result<(), String> {
-    let mut cores = std::collections::BTreeMap::<(AccountId, AccountId), (u32, u128)>::new();
+    let mut cores = BTreeMap::<(AccountId, AccountId), (u32, u128)>::new();
     for ((job, machine), member) in
         state.arrays.members.iter().filter(|(_, member)| member.lent > 0)
     {
@@ -314,6 +314,15 @@ pub(super) fn check(state: &State) -> Result<(), String> {
         let (sum, since_ms) = cores.entry((owner, row.owner)).or_default();
         *sum = sum.saturating_add(member.lent);
         *since_ms = since_ms.saturating_add(core_ms(member.lent, member.counted_ms).into());
+    }
+    for row in state.jobs() {
+        for taken in state.jobs.borrowed_by(row.id).iter().filter(|taken| taken.lent > 0) {
+            let owner =
+                state.machine(taken.machine).ok_or("a training has an unknown machine")?.owner;
+            let (sum, since_ms) = cores.entry((owner, row.owner)).or_default();
+            *sum = sum.saturating_add(taken.lent);
+            *since_ms = since_ms.saturating_add(core_ms(taken.lent, taken.since_ms).into());
+        }
     }
     for ((owner, user), row) in state.arrays.loans.iter() {
         let in_use = cores.remove(&(*owner, *user)).unwrap_or((0, 0));

@@ -4,9 +4,10 @@
 use super::{gang_networks::NetworkKind, grace, lending, tenancy, verification};
 use crate::{
     agreements::contingent,
-    command::arrays::Abilities,
+    command::arrays::{Abilities, Programs},
     ids::{AccountId, JobId, MachineId},
     market::{attributes::MachineRows, query::preference::Preference},
+    rows::access::OWN_KEY,
     rows::{
         arrays::{ArrayRow, CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
         machines::MachineRow,
@@ -151,6 +152,18 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
         return false;
     }
     let own = needs.owner == machine.owner;
+    if state.submitter(needs.job) != OWN_KEY
+        && !state.abilities(machine.id).contains(Abilities::DELEGATED_KEYS)
+    {
+        // An older worker would refuse the member's signature, or leave a revoked key's streams open.
+        let checks_signature = own && needs.runs_program && machine.programs == Programs::Owner;
+        if checks_signature
+            || state.is_interactive(needs.job)
+            || state.verification(needs.job).is_some_and(|of| of.is_serving)
+        {
+            return false;
+        }
+    }
     let allowed_on_host = !needs.runs_program || machine.programs.allows(own);
     let Some(custody) = state.custodies.get(&needs.job) else { return allowed_on_host };
     // A worker that declares no features would treat a bundle as no-op tasks, and would publish

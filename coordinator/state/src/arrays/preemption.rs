@@ -11,7 +11,7 @@
 use super::{grace, lending, matching, parallel_leases, throttle};
 use crate::{
     context::Context,
-    ids::{AccountId, JobId, MachineId},
+    ids::{JobId, MachineId},
     rows::{
         arrays::{ArrayLease, ArrayRow},
         time::Timer,
@@ -30,7 +30,7 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job).filter(|row| row.urgent && row.may_run()) else {
         return;
     };
-    let (owner, priority, blocks) = (row.owner, row.spec.priority, row.spec.chunks());
+    let (owner, blocks) = (row.owner, row.spec.chunks());
     let gang = row.spec.gang;
     // Tasks that are leased but still queued behind other work on their machine count as pending
     // too.
@@ -48,7 +48,7 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
         let mut leases = parallel_leases::leases_of(state, machine).peekable();
         let idle = leases.peek().is_none();
         let yields = |(of, _): &(JobId, u32)| {
-            state.arrays.rows.get(of).is_some_and(|row| is_preemptible(row, owner, priority))
+            state.arrays.rows.get(of).is_some_and(|victim| is_preemptible(state, victim, job))
         };
         let victim = leases.find(yields);
         // Idle machines count only for a gang, which waits until its other machines are free as
@@ -87,24 +87,18 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
             victims.push(machine);
         }
     }
-    victims.into_iter().for_each(|machine| preempt_leases(state, ctx, machine, owner, priority));
+    victims.into_iter().for_each(|machine| preempt_leases(state, ctx, machine, job));
     if soon {
         // Check the urgent job again soon, in case the preempted lease does not end as expected.
         state.timers.set(ctx.now_ms.saturating_add(SOON_MS), Timer::Job(job));
     }
 }
 
-/// Preempts a machine's leases that must yield to an urgent job of this owner and priority.
-fn preempt_leases(
-    state: &mut State,
-    ctx: &mut Context,
-    machine: MachineId,
-    owner: AccountId,
-    priority: u32,
-) {
+/// Preempts a machine's leases that must yield to an urgent job.
+fn preempt_leases(state: &mut State, ctx: &mut Context, machine: MachineId, urgent: JobId) {
     let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
     for (job, attempt) in leases {
-        let row = state.arrays.rows.get(&job).filter(|row| is_preemptible(row, owner, priority));
+        let row = state.arrays.rows.get(&job).filter(|row| is_preemptible(state, row, urgent));
         let Some(grace_s) = row.map(|row| row.spec.grace_s) else { continue };
         grace::preempt(state, ctx, job, attempt, grace_s);
         let text = format!(
@@ -116,11 +110,16 @@ fn preempt_leases(
     ctx.notify_machine(machine);
 }
 
-/// Returns whether a job must yield to urgent jobs of this owner and priority. Borrowers' jobs
-/// always yield on the owner's machines. A gang never does, because it would have to restart
-/// completely.
-fn is_preemptible(row: &ArrayRow, owner: AccountId, priority: u32) -> bool {
-    (row.spec.priority < priority || row.owner != owner) && !row.spec.gang
+/// Returns whether a job must yield to an urgent one. Borrowers' jobs always yield on the owner's machines,
+/// and a member's jobs only to one whose submitter manages them. A gang never yields, because it would have to
+/// restart completely.
+fn is_preemptible(state: &State, row: &ArrayRow, urgent: JobId) -> bool {
+    let Some(other) = state.arrays.rows.get(&urgent).filter(|_| !row.spec.gang) else {
+        return false;
+    };
+    row.owner != other.owner
+        || row.spec.priority < other.spec.priority
+            && state.outranks_or_is(state.submitter(urgent), state.submitter(row.id))
 }
 
 /// Explains to users how long an urgent job may still have to wait for preempted tasks to stop.

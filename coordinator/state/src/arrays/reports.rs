@@ -98,7 +98,7 @@ pub(crate) fn chunks_done(
     }
     let copies = super::copies::of(state, (job, attempt), lease).into_iter().map(|(copy, _)| copy);
     let (twins, first, lease_end) = (copies.chain(lease.original()), lease.first, lease.end);
-    let (mut dependents, mut already_counted) = (Vec::new(), 0);
+    let (mut dependents, mut already_counted, earlier_us) = (Vec::new(), 0, row.ran_us);
     if aligned && !(is_copy && remaining::is_reported(state, job, cmd.first)) {
         dependents = task_dependencies::release(state, job, cmd.first, end);
         already_counted = partial_reports::remove(state, job, cmd.first, end);
@@ -128,6 +128,7 @@ pub(crate) fn chunks_done(
     if cmd.failed < tasks {
         trials::reconsider(state, ctx, job, machine);
     }
+    record_usage(state, (job, machine), tasks, (earlier_us, cmd.cpu_us));
     // Tasks in partial reports were measured when they were reported.
     lease::measure(state, ctx.now_ms, job, machine, tasks.saturating_sub(already_counted));
     stealing::update_estimates(state, ctx.now_ms, job, attempt);
@@ -188,6 +189,18 @@ pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
     } else if all {
         close::close(state, ctx, job, CloseReason::Completed, "");
     }
+}
+
+/// Records the usage of the tasks by which a report has raised the job's running time above `earlier_us`.
+fn record_usage(
+    state: &mut State,
+    key: (JobId, MachineId),
+    tasks: u64,
+    (earlier_us, cpu_us): (u64, u64),
+) {
+    let ran_us =
+        state.arrays.rows.get(&key.0).map_or(0, |row| row.ran_us.saturating_sub(earlier_us));
+    super::usage::on_reported(state, key, tasks, (ran_us, cpu_us));
 }
 
 /// Stores a report and adds it to the job's totals.
@@ -314,6 +327,7 @@ pub(crate) fn partial_report(
     if !holds_chunk || cmd.tasks == 0 || u64::from(cmd.tasks) >= all || cmd.failed > cmd.tasks {
         return Refusal::BadBlocks.into();
     }
+    let earlier_us = row.ran_us;
     let before = partial_reports::remove(state, job, chunk, chunk.saturating_add(1));
     let part = PartialReportRow {
         machine,
@@ -335,6 +349,7 @@ pub(crate) fn partial_report(
         lease.since_ms = ctx.now_ms;
     }
     trials::on_reported(state, job, machine, cmd.tasks.saturating_sub(cmd.failed).into());
+    record_usage(state, (job, machine), cmd.tasks.into(), (earlier_us, 0));
     lease::measure(state, ctx.now_ms, job, machine, u64::from(cmd.tasks).saturating_sub(before));
     stealing::update_estimates(state, ctx.now_ms, job, attempt);
     close_if_done(state, ctx, job);

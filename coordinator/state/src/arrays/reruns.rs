@@ -168,7 +168,7 @@ pub(super) fn on_reported(state: &mut State, now_ms: u64, machine: MachineId, re
 /// Returns whether a machine that reports tasks of a job is checked like a rented one. A lease
 /// outlasts its rental by a grace period, so an owner must not escape the checks by ending the rental
 /// just before a report.
-fn counts_as_rented(state: &State, job: JobId, machine: MachineId) -> bool {
+pub(super) fn counts_as_rented(state: &State, job: JobId, machine: MachineId) -> bool {
     let Some((row, buyer)) = state.machines.get(&machine).zip(state.owner_of(job)) else {
         return false;
     };

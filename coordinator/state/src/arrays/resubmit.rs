@@ -42,7 +42,7 @@ impl State {
                 .map(|trust| v1::Trust { owners: trust.owners, ..Default::default() }),
             no_copies: !copies,
             away_s: self.arrays.away.get(id).copied(),
-            max_running: super::throttle::limit(self, *id).unwrap_or(0),
+            max_running: super::throttle::own_limit(self, *id).unwrap_or(0),
             network: self.gang_network(*id).as_str().to_owned(),
             interactive: self.arrays.interactive.contains(id),
             verification: self

@@ -1,5 +1,6 @@
 //! The run queue: the order in which an account's array jobs get machines.
 
+use super::member_shares;
 use crate::{
     ids::{AccountId, JobId},
     rows::arrays::RunQueueKey,
@@ -27,13 +28,21 @@ pub(super) fn reindex(state: &mut State, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job) else { return };
     let (turn, has_pending) = (row.queue_key(), row.waiting > 0);
     let (in_queue, in_tails) = (has_pending && row.may_run(), !has_pending && row.state.is_live());
+    if in_queue != state.arrays.run_queue.contains(&turn) {
+        let _ = if in_queue {
+            state.arrays.run_queue.insert(turn, ())
+        } else {
+            state.arrays.run_queue.remove(&turn)
+        };
+        member_shares::reindex(state, turn, in_queue);
+    }
     // Avoid needless writes, because a write copies a page of table rows that is shared with other
     // copies of the state.
-    for (table, wanted) in
-        [(&mut state.arrays.run_queue, in_queue), (&mut state.arrays.tails, in_tails)]
-    {
-        if wanted != table.contains(&turn) {
-            let _ = if wanted { table.insert(turn, ()) } else { table.remove(&turn) };
-        }
+    if in_tails != state.arrays.tails.contains(&turn) {
+        let _ = if in_tails {
+            state.arrays.tails.insert(turn, ())
+        } else {
+            state.arrays.tails.remove(&turn)
+        };
     }
 }

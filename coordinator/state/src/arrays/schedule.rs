@@ -9,6 +9,7 @@ use super::{authorisations, checkpoints, gang_networks, outages, submit, throttl
 use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
+    access::attribution,
     command::market::PlaceOrder,
     context::Context,
     ids::{JobId, derive_object_id},
@@ -126,22 +127,19 @@ fn submit_next(
             Refusal::VolumeInUse(Detail::default())
         }
     })?;
-    submit::open(
-        state,
-        ctx,
-        ArrayRow { id, state: ArrayState::Waiting, ..row },
-        program,
-        Vec::new(),
-        rent,
-    )?;
+    ctx.actor = attribution::of_schedule(state, row.owner, template)?;
+    let row = ArrayRow { id, state: ArrayState::Waiting, ..row };
+    let opened = submit::open(state, ctx, row, program, Vec::new(), rent);
+    ctx.actor = None;
+    opened.map_err(Refusal::without_member_detail)?;
     checkpoints::open(state, id, directory, None);
-    authorisations::inherit(state, template, id);
+    authorisations::inherit(state, template.0, id.0);
     state.custodies.open(id, custody);
     queue::pin_vault(state, id);
     encryption::inherit(state, template, id);
     volumes::mount(state, id, mounts, false);
     outages::configure(state, id, away_s);
-    throttle::configure(state, id, throttle::limit(state, template).unwrap_or(0));
+    throttle::configure(state, id, throttle::own_limit(state, template).unwrap_or(0));
     gang_networks::configure(state, id, network);
     Ok(id)
 }

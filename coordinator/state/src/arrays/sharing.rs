@@ -3,7 +3,8 @@
 //! each gets it for a short time slice.
 
 use super::{
-    lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing, throttle,
+    lending, matching, member_shares, parallel_leases, preemption::SOON_MS, run_queue, stealing,
+    throttle,
 };
 use crate::{
     context::Context,
@@ -17,14 +18,17 @@ pub(super) const SLICE_MS: u64 = 1_000;
 /// The maximum number of machines that are scanned when a job's turn to share them has come.
 const SCANNED_MAX: usize = 256;
 
-/// Returns whether another account that may use a machine has pending tasks.
-pub(super) fn others_wait(state: &State, machine: MachineId, owner: AccountId) -> bool {
+/// Returns whether another account that may use a machine has pending tasks, or another member of a job's team.
+pub(super) fn others_wait(
+    state: &State,
+    machine: MachineId,
+    (owner, job): (AccountId, JobId),
+) -> bool {
     let row = state.machines.get(&machine).filter(|row| row.agreement.is_none());
     let Some(lender) = row.and_then(|row| matching::user(state, row)) else { return false };
-    let waits = |user: AccountId| {
-        user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some()
-    };
-    state.loans_of(lender).any(|(user, row)| row.accepted && waits(user))
+    let is_other = |user: AccountId| user != owner && lending::is_lent(state, lender, user);
+    member_shares::others_wait(state, owner, job)
+        || lending::borrowers_in(state, lender, &state.arrays.run_queue).any(is_other)
 }
 
 /// Asks machines to return the unstarted chunks of jobs that come after this one in the run queue,
@@ -42,8 +46,10 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
     let last = [&state.arrays.run_queue, &state.arrays.tails]
         .map(|table| table.range(run_queue::keys_of(owner)).next_back());
     let outranks_others = last.into_iter().flatten().any(|((_, other, ..), ())| *other > rank);
-    let shares =
-        lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
+    let member = member_shares::turn_of(state, job);
+    let shares = member.is_some()
+        || lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
+    let turn = |member| member_shares::rank(state, owner, member);
     if !outranks_others && !shares {
         return;
     }
@@ -61,7 +67,10 @@ pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
         let comes_after = |of: JobId| {
             state.arrays.rows.get(&of).filter(|other| !other.spec.gang).is_some_and(|other| {
                 match other.owner == owner {
-                    true => other.queue_key().1 > rank,
+                    true => match member.zip(member_shares::turn_of(state, of)) {
+                        Some((own, other)) if own != other => turn(own) < turn(other),
+                        Some(_) | None => other.queue_key().1 > rank,
+                    },
                     false => position(owner) < position(other.owner),
                 }
             })

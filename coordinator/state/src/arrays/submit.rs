@@ -1,13 +1,14 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    checkpoints, gang_networks, job_dependencies, outages, renting, reruns, run_queue, schedule,
-    task_dependencies, throttle, trials, verification,
+    checkpoints, gang_networks, job_dependencies, member_limits, outages, renting, reruns,
+    run_queue, schedule, task_dependencies, throttle, trials, verification,
 };
 use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
-    budgets,
+    access::attribution,
+    accounting, budgets,
     catalog::royalties,
     command::{
         arrays::{DependencyCondition, SubmitArray},
@@ -32,6 +33,7 @@ use std::collections::BTreeSet;
 
 /// The maximum length of the name of a CPU architecture, in bytes.
 pub(super) const ARCH_BYTES_MAX: usize = 32;
+const DELEGATED_KEYS_QUERY: &str = "delegated_keys == \"yes\"";
 
 /// Submits an array job. The checks are, in order: its name, its parameters, its program, its
 /// dependencies, incompatible options, its volumes, its keys, its listings, a reused id and the limit on open jobs.
@@ -42,7 +44,7 @@ pub(crate) fn submit(
     cmd: SubmitArray,
 ) -> Outcome {
     let rerun_terms = reruns::validate(&cmd).map(|()| cmd.reruns);
-    let quote = royalties::quote(state, owner, &cmd);
+    let quote = royalties::quote(state, ctx, owner, &cmd);
     let keys = encryption::validate(state, owner, &cmd);
     let mounts = volumes::validate(&cmd).map(|()| cmd.volumes.clone());
     let SubmitArray {
@@ -56,7 +58,9 @@ pub(crate) fn submit(
         files_of_commands,
         ..
     } = cmd;
-    let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, away_s, .. } = cmd;
+    let SubmitArray {
+        mut rent, held, copies, every, open: is_open, urgent, prefer, away_s, ..
+    } = cmd;
     let SubmitArray {
         each_of,
         each_of_command,
@@ -254,6 +258,23 @@ pub(crate) fn submit(
         Ok(quote) => quote,
         Err(refusal) => return refusal.into(),
     };
+    if let Err(refusal) = member_limits::adapt(state, ctx, &mut row, terms.is_some()) {
+        return refusal.into();
+    }
+    // An older worker would not end the streams of a key that is revoked.
+    if let Some(order) =
+        rent.as_mut().filter(|_| (interactive || is_serving) && ctx.member_of(owner).is_some())
+    {
+        let Some(query) = order.query.and(DELEGATED_KEYS_QUERY) else {
+            return bad(
+                "its query is too long to add the condition for workers that support delegated keys",
+            );
+        };
+        order.query = query;
+    }
+    if let Some(earlier) = again {
+        attribution::continue_job(state, ctx, owner, earlier);
+    }
     let rents = rent.is_some();
     let result = if every.is_empty() {
         open(state, ctx, row, program, after, rent)
@@ -388,4 +409,6 @@ pub(super) fn insert(
     state.arrays.rows.insert(id, ArrayRow { index: ctx.index, submitted_ms: ctx.now_ms, ..row });
     queue::job_opened(state, ctx.now_ms, (ctx.index, id), bytes);
     limits::opened(state, owner);
+    attribution::record_job(state, ctx, id);
+    accounting::count_job(state, id);
 }

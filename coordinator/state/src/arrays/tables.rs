@@ -5,9 +5,10 @@ use crate::{
     ids::{AccountId, AgreementId, Hash, JobId, MachineId, NodeId},
     job_rows::RetiredRows,
     part::subsystem,
+    rows::access::{MemberNumber, MemberShare},
     rows::arrays::{
-        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow,
-        ReportRow, RunQueueKey, ScheduleRow, TrialRow,
+        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, MemberQueueKey,
+        PartialReportRow, ReportRow, RunQueueKey, ScheduleRow, TrialRow,
     },
     rows::reruns::{RerunProver, RerunRow},
     rows::verification::{AnswerCheck, ProverStanding, VerificationRow},
@@ -66,6 +67,15 @@ subsystem! {
         pub(super) loans: Table<(AccountId, AccountId), LoanRow, 64> = "loans",
         /// The accepted loans of machines, indexed by borrower and lender.
         pub(super) borrowed: Table<(AccountId, AccountId), (), 64> = "borrowed",
+        /// The terms on which each lender lends to all accounts of a closed network.
+        pub(super) loans_to_all: Table<AccountId, LoanRow, 64> = "loans_to_all",
+        /// The loans that follow those terms, by lender and borrower.
+        pub(super) derived_loans: Table<(AccountId, AccountId), (), 64> = "derived_loans",
+        /// The jobs in the run queue that belong to teams, by member.
+        pub(super) member_queue: Table<MemberQueueKey, (), 64> = "member_turns",
+        pub(super) member_shares: Table<(AccountId, MemberNumber), MemberShare, 64> = "member_shares",
+        /// The members' array jobs that hold leases, and their open trainings.
+        pub(super) active_jobs: Table<(MemberNumber, JobId), (), 64> = "member_jobs",
         /// The signed envelopes that are kept for workers to verify, by their hash, each with its number of uses.
         /// The bytes are shared, because a page is copied whenever one of its counts changes.
         pub(super) envelopes: Table<Hash, (u32, Arc<[u8]>), 8> = "kept_envelopes",
@@ -124,6 +134,17 @@ impl Arrays {
     pub(crate) fn take_capacity(&mut self, machine: MachineId, out: &mut RetiredRows) {
         self.departed.remove(&machine);
         out.one("capacities", self.capacities.remove(&machine).map(|row| (machine, row)));
+    }
+
+    /// Returns the lender of every loan.
+    pub(crate) fn lenders(&self) -> impl Iterator<Item = AccountId> {
+        self.loans.iter().map(|((owner, _), _)| *owner)
+    }
+
+    /// Returns every job that an index by member names.
+    pub(crate) fn jobs_of_members(&self) -> impl Iterator<Item = JobId> {
+        let queued = self.member_queue.iter().map(|((.., job), ())| *job);
+        self.active_jobs.iter().map(|((_, job), ())| *job).chain(queued)
     }
 
     pub(crate) const fn has_leases(&self) -> bool {

@@ -4,7 +4,7 @@
 //! unreported tasks, up to the number that it can run at once. A machine that may run that many gets
 //! leases of the usual size, and any other gets only as many tasks as the limit leaves.
 
-use super::matching;
+use super::{matching, member_limits};
 use crate::{
     context::Context,
     ids::{JobId, MachineId},
@@ -45,9 +45,14 @@ pub(super) fn configure(state: &mut State, job: JobId, limit: u32) {
     }
 }
 
-/// Returns a job's limit, if it has one.
-pub(super) fn limit(state: &State, job: JobId) -> Option<u32> {
+/// Returns the limit with which a job was submitted, if it has one.
+pub(super) fn own_limit(state: &State, job: JobId) -> Option<u32> {
     state.arrays.throttles.get(&job).copied()
+}
+
+/// Returns a job's own limit, or what its member's other jobs leave of that member's limits if that is less.
+pub(super) fn limit(state: &State, job: JobId) -> Option<u32> {
+    own_limit(state, job).into_iter().chain(member_limits::tasks_max(state, job)).min()
 }
 
 /// Returns the number of further tasks that may start, which is `u64::MAX` without a limit.
@@ -60,7 +65,8 @@ pub(super) fn headroom(state: &State, job: JobId) -> u64 {
 /// Returns the work of a job that a machine may lease now.
 pub(super) fn allowance(state: &State, job: JobId, machine: MachineId) -> Allowance {
     let Some((limit, row)) = limit(state, job).zip(state.arrays.rows.get(&job)) else {
-        return Allowance::Unlimited;
+        let is_admitted = member_limits::admits_model(state, job, machine);
+        return if is_admitted { Allowance::Unlimited } else { Allowance::Chunks(0) };
     };
     let mut running = running(state, job);
     let own = running.remove(&machine).unwrap_or(0);
@@ -79,20 +85,24 @@ pub(super) fn admits(state: &State, job: JobId, machine: MachineId) -> bool {
 
 /// Offers a job with a limit to the idle machines after a report, because the machine that has
 /// reported may take no further task.
-pub(super) fn on_reported(state: &State, ctx: &mut Context, job: JobId) {
+pub(super) fn on_reported(state: &mut State, ctx: &mut Context, job: JobId) {
     if limit(state, job).is_some() {
         ctx.schedule_array(job);
     }
+    member_limits::on_freed(state, job);
 }
 
 /// Explains to users that the limit keeps a job's pending tasks waiting, if it does.
 pub(super) fn describe_wait(state: &State, job: JobId) -> Option<String> {
     let limit = limit(state, job).filter(|_| headroom(state, job) == 0)?;
+    if own_limit(state, job) != Some(limit) {
+        return member_limits::describe_wait(state, job);
+    }
     Some(format!("It has reached its limit of running tasks, which is {limit} (`--max-running`)."))
 }
 
 /// Returns the highest number of a job's tasks that may be running on each machine.
-fn running(state: &State, job: JobId) -> BTreeMap<MachineId, u64> {
+pub(super) fn running(state: &State, job: JobId) -> BTreeMap<MachineId, u64> {
     let mut running = BTreeMap::<MachineId, u64>::new();
     for (attempt, lease) in state.array_leases(job) {
         let tasks = running.entry(lease.machine).or_default();

@@ -76,6 +76,14 @@ pub(super) fn configure(state: &mut State, job: JobId, terms: VerificationTerms,
     state.arrays.verifications.insert(job, row);
 }
 
+/// Returns whether the unrented machines of one owner check each other's answers in a job. That is so if the job waits
+/// for no verifier, because its buyer then rents none. Only the hosts of a listed model may read it.
+pub(super) fn checks_in_house(state: &State, job: JobId) -> bool {
+    state.verification(job).is_some_and(|row| row.terms.verifier_wait_s == 0)
+        && state.reruns(job).is_none()
+        && state.royalties(job).is_none()
+}
+
 /// Returns whether a job has answers that may still be sampled, or checks or disputes without a
 /// verdict.
 pub(crate) fn is_pending(state: &State, job: JobId) -> bool {
@@ -114,11 +122,13 @@ pub(super) fn open_checks(state: &State, job: JobId) -> impl Iterator<Item = u32
     state.arrays.open_checks.range((job, 0)..=(job, u32::MAX)).map(|((_, number), ())| *number)
 }
 
-/// Queues a report for the beacon's sample. Buyers need no proof from their own machines.
+/// Queues a report for the beacon's sample. Buyers need no proof from their own machines, unless they
+/// ask for in-house checks.
 pub(super) fn on_reported(state: &mut State, machine: MachineId, report: &BlocksDone) {
     let BlocksDone { job, first, count, root, .. } = *report;
     if state.verification(job).is_none_or(|row| row.is_serving || row.terms.share_e6 == 0)
         || state.machines.get(&machine).map(|row| row.owner) == state.owner_of(job)
+            && !checks_in_house(state, job)
     {
         return;
     }
@@ -231,7 +241,8 @@ pub(super) fn check(state: &State) -> Result<(), String> {
             // Pools are not compared, because an owner without pay may join one during a check.
             let owner = |id: MachineId| state.machines.get(&id).map(|machine| machine.owner);
             let prover = state.arrays.rerun_provers.get(&(*job, check.prover()));
-            let is_independent = if prover.is_some_and(|of| of.is_rented == Some(false)) {
+            let is_unpaid = prover.is_some_and(|of| of.is_rented == Some(false));
+            let is_independent = if is_unpaid || checks_in_house(state, *job) {
                 check.involved().all(|other| other != verifier)
             } else {
                 check.involved().all(|other| owner(other) != owner(verifier))

@@ -2,7 +2,8 @@
 //! verifiers, and advances their checks (protocol.md §2.11 and §2.12).
 //!
 //! Verifiers are machines that the job's owner rents, so their time is paid like any other. A check
-//! needs no slot, because a machine that serves a model never frees its own.
+//! needs no slot, because a machine that serves a model never frees its own. In a job that
+//! rents nothing, the owner's and its lenders' machines are checked by other machines of the same owner.
 
 use super::{
     assignments::rerun_assignment,
@@ -21,7 +22,7 @@ use crate::{
     },
     context::Context,
     disputes::{stalls, vote},
-    ids::{AccountId, JobId, MachineId, NodeId},
+    ids::{AccountId, AgreementId, JobId, MachineId, NodeId},
     market::attributes::{MachineRows, OfferRows},
     outcome::{Detail, Outcome, Refusal},
     rows::{
@@ -281,8 +282,7 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
         }
         None => is_serving || matching::matches_query(state, &array.requirements(), machine),
     };
-    // A buyer could use machines that it owns or borrows to have an honest prover convicted at no
-    // cost.
+    let in_house = verification::checks_in_house(state, job);
     let is_eligible = |machine: &&MachineRow| {
         if !is_trusted(machine) {
             return false;
@@ -292,8 +292,13 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
                 && matching::may_use(state, machine, buyer)
                 && Matcher::of(state, machine.id).is_some_and(|matcher| matcher.is_capable(array));
         }
-        machine.agreement.is_some()
-            && machine.owner != buyer
+        let is_usable = match machine.agreement {
+            Some(_) => machine.owner != buyer,
+            // An older worker would take a check without a rental for the end of one, and delete the buyer's data.
+            None => in_house && state.abilities(machine.id).contains(Abilities::DELEGATED_KEYS),
+        };
+        is_usable
+            && (!in_house || matching::may_use(state, machine, buyer))
             && state.may_host(machine, job)
             && !contingent::excludes(state, machine, job)
             && state.abilities(machine.id).contains(Abilities::INFERENCE)
@@ -306,7 +311,8 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
         is_rented: machine.agreement.is_some(),
         was_late: state.arrays.late_verifiers.contains(&(job, machine.id)),
     };
-    let checks_unrented = state.reruns(job).is_some_and(|row| row.terms.checks_unrented);
+    let checks_unrented =
+        in_house || state.reruns(job).is_some_and(|row| row.terms.checks_unrented);
     let holders = lending::lenders(state, buyer).filter(|of| checks_unrented || *of == buyer);
     let held = holders.flat_map(|of| lending::own_machines(state, of)).take(CANDIDATES_MAX);
     held.filter_map(|id| state.machines.get(&id)).filter(is_eligible).map(candidate).collect()
@@ -366,8 +372,16 @@ fn draw_verifier(
     let is_game = state.reruns(job).is_none()
         && vote::is_immune(state, job, Subject::Check(number), check.prover());
     let needs_player = is_game && check.dissent.is_some();
+    // A buyer could use machines that it owns or borrows to have an honest prover convicted at no cost, so
+    // they check only the unrented machines of their own owner.
+    let owner_of = |machine| state.machines.get(&machine).map(|row| row.owner);
+    let is_in_house = verification::checks_in_house(state, job)
+        && !reruns::counts_as_rented(state, job, check.prover());
+    let is_sibling = |machine: &Candidate| {
+        is_in_house && !machine.is_rented && owner_of(machine.id) == owner_of(check.prover())
+    };
     let eligible = available.iter().filter(|machine| {
-        (!is_paid || machine.is_rented && !involved.contains(&machine.owner))
+        (!is_paid || machine.is_rented && !involved.contains(&machine.owner) || is_sibling(machine))
             && check.involved().all(|other| other != machine.id)
             && !check.failed.contains(&machine.id)
             && machine.ram_bytes >= check.memory_bytes
@@ -415,7 +429,8 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
         let task = Task::CheckAnswer {
             job,
             owner: state.owner_of(job)?,
-            agreement: machine.agreement?,
+            // The id is all zeros in an in-house check.
+            agreement: machine.agreement.unwrap_or(AgreementId([0; 20])),
             bundle: state.custodies.get(&job)?.bundle?,
             check: number,
             attempt: check.attempt,

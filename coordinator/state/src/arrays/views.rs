@@ -177,7 +177,7 @@ impl State {
                 kind: Some(v1::command::Kind::SubmitArray(Box::new(array))),
             });
             let owner = Some(KeyOwner::Account(account, place));
-            match command.and_then(|command| copy.apply_command(&mut ctx, owner, command)) {
+            match command.and_then(|command| copy.apply_command(&mut ctx, (owner, ""), command)) {
                 Ok(Outcome::Done { id }) => ids.extend(id.map(JobId)),
                 Ok(Outcome::Refused(refusal)) | Err(refusal) => return (copy, ids, Some(refusal)),
             }
@@ -277,8 +277,12 @@ impl State {
         }
         let eligibility = self.array_eligibility(&row.requirements(), Some(row.id));
         self.obstacle(row, &eligibility).or_else(|| {
-            let limited =
-                || lending::describe_limit(self, row.owner).filter(|_| eligibility.idle > 0);
+            let limited = || {
+                let of_member = || super::member_limits::describe_wait(self, row.id);
+                lending::describe_limit(self, row.owner)
+                    .or_else(of_member)
+                    .filter(|_| eligibility.idle > 0)
+            };
             let gang = || row.spec.gang.then(|| gang::describe_wait(row, eligibility.concurrency));
             let reason = preemption::describe_wait(self, row.id).or_else(limited).or_else(gang);
             let failed = trials::describe_barred(self, row.id);

@@ -2,10 +2,10 @@
 //! invariant compares it with the charges and releases since then.
 
 use super::{
-    ACCOUNT_BYTES, LISTING_BYTES, MACHINE_BYTES, OFFER_BYTES, POOL_BYTES, RETIRED_MACHINE_BYTES,
-    SHARE_BYTES, VOLUME_BYTES,
+    ACCOUNT_BYTES, DELEGATED_KEY_BYTES, LISTING_BYTES, LOAN_BYTES, MACHINE_BYTES, MEMBER_BYTES,
+    OFFER_BYTES, POOL_BYTES, RETIRED_MACHINE_BYTES, SHARE_BYTES, VOLUME_BYTES,
 };
-use crate::{ids::AccountId, invariants::ensure, state::State};
+use crate::{ids::AccountId, invariants::ensure, rows::accounts::KeyOwner, state::State};
 use std::collections::BTreeMap;
 
 /// Sets every account's bytes to those of its rows.
@@ -47,6 +47,10 @@ fn count(state: &State, with_key_changes: bool) -> BTreeMap<AccountId, u64> {
         Some(_) => RETIRED_MACHINE_BYTES,
         None => MACHINE_BYTES,
     };
+    let delegated_keys = state.accounts.keys().iter().filter_map(|(_, owner)| {
+        let KeyOwner::Delegate(account, _) = owner else { return None };
+        Some((*account, DELEGATED_KEY_BYTES))
+    });
     let all = accounts
         .map(|row| (row.id, ACCOUNT_BYTES))
         .chain(state.machines().map(|row| (row.owner, machine_bytes(row.id))))
@@ -55,6 +59,9 @@ fn count(state: &State, with_key_changes: bool) -> BTreeMap<AccountId, u64> {
         .chain(state.catalog_entries().map(|row| (row.owner, LISTING_BYTES)))
         .chain(state.pools_after("").map(|row| (row.operator, POOL_BYTES)))
         .chain(state.custodies.sharers().map(|owner| (owner, SHARE_BYTES)))
+        .chain(state.access.all_members().map(|row| (row.account, MEMBER_BYTES)))
+        .chain(delegated_keys)
+        .chain(state.arrays.lenders().map(|owner| (owner, LOAN_BYTES)))
         .chain(jobs.filter_map(|(job, bytes)| Some((state.owner_of(job)?, bytes))))
         .chain(state.kept_envelopes(with_key_changes));
     let mut sums = BTreeMap::new();

@@ -62,7 +62,7 @@ fn publish(
         if job.owner != owner {
             return Err(Refusal::NotYourJob);
         }
-        if job.state != JobState::Settled {
+        if job.state != JobState::Settled || state.is_in_house(training) {
             return bad("its training job has not been verified and settled");
         }
     }

@@ -8,6 +8,7 @@
 //! which its owner raises as it goes.
 
 use crate::{
+    access::{sellers, spending},
     command::arrays::{BlocksDone, SubmitArray},
     context::Context,
     effect::Cause,
@@ -39,6 +40,7 @@ pub(super) fn on_sale(state: &State, id: ListingId) -> Result<&ListingRow, Refus
 /// sale, their terms allow the job, and the account can pay for them and for the job's order.
 pub(crate) fn quote(
     state: &State,
+    ctx: &Context,
     buyer: AccountId,
     cmd: &SubmitArray,
 ) -> Result<Option<RoyaltyQuote>, Refusal> {
@@ -47,11 +49,13 @@ pub(crate) fn quote(
         requested.listings.iter().map(|id| on_sale(state, *id)).collect::<Result<_, _>>()?;
     let units_max = check_terms(&listings, cmd, requested.tokens_max)
         .map_err(|reason| Refusal::ListingTerms(Detail::new(reason)))?;
+    listings.iter().try_for_each(|row| sellers::check(state, ctx, buyer, row.owner))?;
     let fee_bp = state.administration.policy().fee_bp;
     let rent = cmd.rent.as_ref().map_or(Money::ZERO, |order| order.total_limit);
     let amount = total_with_fee(listings.into_iter(), units_max, fee_bp)
         .filter(|amount| *amount <= limits::spendable(state, buyer).saturating_sub(rent))
         .ok_or(Refusal::InsufficientFunds)?;
+    spending::check(state, ctx, buyer, amount.checked_add(rent).unwrap_or(Money::MAX))?;
     let row = RoyaltyRow { listings: requested.listings.clone(), units_max, tokens: 0, fee_bp };
     Ok(Some(RoyaltyQuote { row, amount }))
 }
@@ -102,6 +106,7 @@ pub(super) fn raise_allowance(
     }
     // A server has no end, so it would otherwise outlast a withdrawal forever.
     row.listings.iter().try_for_each(|id| on_sale(state, *id).map(drop))?;
+    state.listings_of(job).try_for_each(|row| sellers::check(state, ctx, signer, row.owner))?;
     let held = total_with_fee(state.listings_of(job), allowance, row.fee_bp);
     job_holds::raise(state, ctx, job, held.ok_or(Refusal::InsufficientFunds)?)?;
     state.catalog.meters.insert(job, meter);

@@ -125,8 +125,8 @@ pub struct HoldJob {
 /// Lends the signer's machines to another account free of charge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LendMachines {
-    /// The borrowing account.
-    pub to: AccountId,
+    /// The borrower, or `None` for every account of a closed network.
+    pub to: Option<AccountId>,
     /// The borrower's fair-share weight; 0 ends the loan.
     pub weight: u32,
     /// The maximum number of cores that the borrower may use at once; 0 means no limit.
@@ -168,6 +168,8 @@ pub struct BlocksDone {
     pub fuel: ReportedFuel,
     /// The claimed tokens of the prompts and answers, which matter only for a listed model.
     pub tokens: u64,
+    /// The claimed CPU time of the tasks, in microseconds.
+    pub cpu_us: u64,
 }
 
 /// Reports that a machine has finished some tasks of a chunk while others are still running.
@@ -368,6 +370,8 @@ impl Abilities {
     pub const ENCRYPTION: Self = Self(Self::DECRYPTS.0 | Self::CONFIRMED.0);
     /// The worker has the reward `number` that honours marked answers.
     pub const MARKED_ANSWERS: Self = Self(2_048);
+    /// The worker accepts its owner's delegated keys, and ends the streams of a revoked key.
+    pub const DELEGATED_KEYS: Self = Self(4_096);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

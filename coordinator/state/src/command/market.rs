@@ -152,6 +152,8 @@ pub struct SubmitTraining {
     pub verifier_query: Option<Query>,
     /// The parties that may decrypt the job, if it is encrypted.
     pub trust: Option<super::encryption::JobTrust>,
+    /// Whether the job runs on the account's own and borrowed machines instead of renting any.
+    pub in_house: bool,
 }
 
 /// Reports that a rented machine spent time fetching images and inputs while no task was running.

@@ -18,7 +18,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::{Hash, encryption::named_address, ids::derive};
 use matrixai_protocol::{
     array::{GangNetwork, Vault, Work},
-    encryption::KEY_HOLDERS_MAX,
+    encryption::{KEY_HOLDERS_MAX, KEYS_PER_COMMAND_MAX},
 };
 
 /// The holder of a sealed key.
@@ -26,6 +26,8 @@ use matrixai_protocol::{
 pub(crate) enum Recipient {
     Account(AccountId),
     Machine(MachineId),
+    /// A delegated key of the job's owner, under the id that an account of that key would have.
+    Member(AccountId),
 }
 
 fn refuse(reason: &str) -> Refusal {
@@ -49,6 +51,9 @@ fn recipient(
             if *id == owner || state.custodies.readers.contains(&(owner, vault, *id)) =>
         {
             Ok(Recipient::Account(*id))
+        }
+        Some(KeyOwner::Delegate(id, _)) if *id == owner => {
+            Ok(Recipient::Member(AccountId::of_key(&state.cluster_id, &grant.recipient)))
         }
         _ => Err(refuse(
             "a job's key can go only to its owner, its readers and the machines of the owners that it trusts",
@@ -142,7 +147,7 @@ fn store(state: &mut State, job: JobId, keys: Vec<(Recipient, KeyGrant)>) {
     let group = state.key_group(job);
     for (recipient, key) in keys {
         match recipient {
-            Recipient::Account(account) => {
+            Recipient::Account(account) | Recipient::Member(account) => {
                 state.custodies.account_keys.insert((owner, vault, account), key)
             }
             Recipient::Machine(machine) => {
@@ -179,6 +184,11 @@ pub(crate) fn grant(
         .count();
     if new > 0 && state.closed_ms(job).is_some() {
         return Err(Refusal::JobClosed);
+    }
+    let new_members = keys.iter().filter(|(to, _)| matches!(to, Recipient::Member(_))).count();
+    let own_keys = state.custodies.own_keys(vault.0, vault.1).count();
+    if new_members > 0 && own_keys.saturating_add(new_members) > KEYS_PER_COMMAND_MAX {
+        return Err(refuse("at most 256 keys of a team can hold the key of a job"));
     }
     if holders(state, job).count().saturating_add(new) > KEY_HOLDERS_MAX {
         return Err(refuse("at most 4,096 machines can hold the key of a job"));
@@ -242,7 +252,11 @@ pub(crate) fn forget(state: &mut State, job: JobId, is_last: bool) {
         }
     }
     if let Some((owner, vault)) = shared {
-        state.custodies.account_keys.remove(&(owner, vault, owner));
+        for holder in
+            state.custodies.own_keys(owner, vault).map(|(key, _)| *key).collect::<Vec<_>>()
+        {
+            state.custodies.account_keys.remove(&holder);
+        }
     }
 }
 

@@ -54,10 +54,24 @@ impl Custodies {
         self.readers.iter().map(|((owner, ..), ())| *owner)
     }
 
-    /// Copies the key of an encrypted vault, as it is sealed to its owner, into a record.
+    /// Returns the key of an encrypted vault as it is sealed to its owner and to the owner's delegated keys.
+    pub(super) fn own_keys(
+        &self,
+        owner: AccountId,
+        vault: Vault,
+    ) -> impl Iterator<Item = (&(AccountId, Vault, AccountId), &KeyGrant)> {
+        let all = (owner, vault, AccountId([0; 20]))..=(owner, vault, AccountId([0xff; 20]));
+        self.account_keys
+            .range(all)
+            .filter(|(key, _)| key.0 == key.2 || !self.readers.contains(key))
+    }
+
+    /// Copies the key of an encrypted vault, as it is sealed to its owner's keys, into a record.
     pub(crate) fn copy_owners_key(&self, owner: AccountId, vault: Vault, out: &mut RetiredRows) {
-        let key = (owner, vault, owner);
-        out.one("account_keys", self.account_keys.get(&key).map(|grant| (key, grant)));
+        let keys: Vec<_> = self.own_keys(owner, vault).collect();
+        if !keys.is_empty() {
+            out.whole("account_keys", &keys);
+        }
     }
 
     /// Stores the privacy settings of a new job, if it has any.

@@ -100,8 +100,12 @@ pub(super) fn hold(c: &v1::HoldJob) -> Result<HoldJob, Refusal> {
 }
 
 pub(super) fn lend(c: &v1::LendMachines) -> Result<LendMachines, Refusal> {
-    let v1::LendMachines { weight, cores_max, hours_max, .. } = *c;
-    Ok(LendMachines { to: AccountId(array("to", &c.to)?), weight, cores_max, hours_max })
+    let v1::LendMachines { weight, cores_max, hours_max, to_all, .. } = *c;
+    if to_all && !c.to.is_empty() {
+        return Err(super::malformed("a loan to all names no borrower"));
+    }
+    let to = (!to_all).then(|| super::array("to", &c.to).map(AccountId)).transpose()?;
+    Ok(LendMachines { to, weight, cores_max, hours_max })
 }
 
 pub(super) fn borrow(c: &v1::BorrowMachines) -> Result<BorrowMachines, Refusal> {
@@ -124,6 +128,7 @@ fn program(c: v1::Program) -> Result<Program, Refusal> {
 
 pub(super) fn blocks_done(c: &v1::BlocksDone) -> Result<BlocksDone, Refusal> {
     Ok(BlocksDone {
+        cpu_us: c.cpu_us,
         job: job(&c.job)?,
         attempt: c.attempt,
         first: c.first,
@@ -206,6 +211,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::DECRYPTS, c.encryption)
         .with(Abilities::SHARES_INPUTS, c.streams && c.shares_inputs)
         .with(Abilities::MARKED_ANSWERS, c.marked_answers)
+        .with(Abilities::DELEGATED_KEYS, c.delegated_keys)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -120,6 +120,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             vault: (!c.vault.is_empty()).then(|| array("vault", &c.vault)).transpose()?,
             verifier_query: optional_query(&c.verifier_query)?,
             trust: c.trust.map(super::encryption::trust).transpose()?,
+            in_house: c.in_house,
         }),
         Kind::CancelJob(c) => Command::CancelJob(CancelJob { job: job(&c.job)? }),
         Kind::TaskDone(c) => Command::TaskDone(TaskDone {
@@ -251,6 +252,8 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::WithdrawListing(c) => Command::Catalog(super::catalog::withdraw(c)?),
         Kind::BuyListing(c) => Command::Catalog(super::catalog::buy(&c)?),
         Kind::ReserveTokens(c) => Command::Catalog(super::catalog::reserve_tokens(&c)?),
+        Kind::GrantAccess(c) => Command::GrantAccess(Box::new(super::access::grant(c)?)),
+        Kind::RevokeAccess(c) => Command::RevokeAccess(super::access::revoke(c)),
         Kind::Recall(c) => Command::Recall(Box::new(super::records::recall(c)?)),
         Kind::CreateVolume(c) => Command::Storage(super::storage::create(c)?),
         Kind::CommitVolume(c) => Command::Storage(super::storage::commit(&c)?),
@@ -405,6 +408,19 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         }
         Kind::SetStoragePrice(c) => Action::SetStoragePrice(money("amount", &c.amount)?),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
+        Kind::SuspendAccount(c) => Action::SuspendAccount {
+            account: AccountId(array("account", &c.account)?),
+            resumes: c.resumes,
+        },
+        Kind::AdmitAccounts(c) => super::access::admit(&c)?,
+        Kind::SetMembership(c) => Action::SetMembership(c.is_required),
+        Kind::CancelJobs(c) => super::access::cancel(&c)?,
+        Kind::DrainMachine(c) => Action::DrainMachine {
+            machine: MachineId(array("machine", &c.machine)?),
+            resumes: c.resumes,
+        },
+        Kind::DeleteData(c) => super::access::delete(&c)?,
+        Kind::SetPortal(c) => super::access::portal(c)?,
         Kind::PardonMachine(c) => Action::PardonMachine(MachineId(array("machine", &c.machine)?)),
         Kind::SetBlocks(c) => {
             Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })

@@ -5,6 +5,7 @@ use super::{
     escrow, funds, opening, stalls, standing,
 };
 use crate::{
+    access::{sellers, spending},
     agreements::periods,
     arrays::verifiers,
     command::disputes::{ChallengedResult, OpenDispute},
@@ -98,10 +99,14 @@ pub(crate) fn open(
     if row.cost > cmd.bond_limit {
         return Err(Refusal::BondLimit(Detail::new(format_args!("it is {} MAI", InMai(row.cost)))));
     }
+    // A challenge that is lost on purpose pays the accused machine's owner.
+    row.parties.iter().try_for_each(|party| sellers::check(state, ctx, buyer, party.owner))?;
+    spending::check(state, ctx, buyer, row.cost)?;
     if row.cost > limits::spendable(state, buyer) {
         return Err(Refusal::InsufficientFunds);
     }
     let (id, cost) = (row.id, row.cost);
+    spending::charge(state, ctx, buyer, cost, None);
     bonds::lock(state, ctx, job, buyer, cost);
     row.parties
         .iter_mut()

@@ -85,7 +85,7 @@ mod tests {
             method: COMMANDS.into(),
             command_id: vec![3; 16],
             expires_ms: 1_000,
-            payload: v1::Batch { commands, linked: false }.encode_to_vec(),
+            payload: v1::Batch { commands, linked: false, project: String::new() }.encode_to_vec(),
             signature: vec![0; 64],
         };
         v1::LogEntry {

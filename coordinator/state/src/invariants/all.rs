@@ -1,7 +1,7 @@
 //! The check of all of the state's invariants. Tests and the simulator run it after each log entry.
 
 use crate::{
-    accounts, agreements, arrays, blocks, budgets, catalog, disputes, drilling, earning,
+    access, accounts, agreements, arrays, blocks, budgets, catalog, disputes, drilling, earning,
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
@@ -9,6 +9,7 @@ use crate::{
     rows::{
         accounts::{AccountRole, KeyOwner},
         admin::ProposalRow,
+        machines::MachineRow,
         market::{OfferStatus, OrderRow},
         time::Timer,
     },
@@ -51,6 +52,7 @@ impl State {
         disputes::views::check(self)?;
         catalog::invariants::check(self)?;
         crate::storage::volumes::check(self)?;
+        access::invariants::check(self)?;
         arrays::invariants::check(self)
     }
 
@@ -145,6 +147,7 @@ impl State {
                 KeyOwner::Retired(id) => {
                     self.account(*id).is_some_and(|row| row.key.is_some_and(|now| now != *key))
                 }
+                KeyOwner::Delegate(id, _) => self.account(*id).is_some(),
                 KeyOwner::Node(id) => self.node(*id).is_some_and(|node| node.key == *key),
             };
             invariants::ensure(known, || {
@@ -156,7 +159,7 @@ impl State {
             .accounts
             .keys()
             .iter()
-            .filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_)))
+            .filter(|(_, owner)| matches!(owner, KeyOwner::Retired(_) | KeyOwner::Delegate(..)))
             .count() as u64;
         let keys = held
             .saturating_add(self.machines.rows().len())
@@ -178,7 +181,9 @@ impl State {
         invariants::ensure(places == open && in_book == open, || {
             format!("the order book has {places} entries for {open} open offers")
         })?;
-        let rented = self.machines().filter(|row| !row.is_free()).count() as u64;
+        let is_in_house = |row: &MachineRow| row.job.is_some_and(|job| self.is_in_house(job));
+        let rented =
+            self.machines().filter(|row| !row.is_free() && !is_in_house(row)).count() as u64;
         invariants::ensure(rentals == rented, || {
             format!("there are {rentals} rentals, but {rented} rented machines")
         })?;

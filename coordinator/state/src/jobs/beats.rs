@@ -14,6 +14,9 @@ use crate::{
 /// Advances a job now that the beacon round that it was waiting for has arrived.
 pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
+    if row.state == JobState::Waiting {
+        return super::in_house::try_start(state, ctx, job);
+    }
     if row.spec.sync.is_step() {
         return progress::on_beat(state, ctx, job);
     }

@@ -1,7 +1,10 @@
 //! Closing a training job. A job closes exactly once, and afterwards holds no machines, leases or
 //! money.
 
+use super::in_house;
 use crate::{
+    accounting::work,
+    arrays::member_limits,
     blocks::receipts,
     closing::CloseReason,
     context::Context,
@@ -52,7 +55,14 @@ pub(crate) fn close(
     let verifiers = state.replays_of(job).filter_map(|replay| replay.verifier);
     let busy: BTreeSet<MachineId> = members.iter().copied().chain(verifiers).collect();
     turns::drop_all(state, ctx, job);
-    reliability::job_closed(state, job);
+    if !state.is_in_house(job) {
+        reliability::job_closed(state, job);
+    }
+    let usage = state.jobs.get(&job).map(|row| work::of_training(state, row)).unwrap_or_default();
+    work::record(state, usage);
+    in_house::on_closed(state, ctx, job);
+    member_limits::set_active(state, job, false);
+    member_limits::on_freed(state, job);
     earning::job_closed(state, job);
     limits::closed(state, owner);
     book::end_order(state, job.into());

@@ -1,16 +1,20 @@
 //! Submission and cancellation of training jobs. A job is submitted together with the order that
 //! rents its machines.
 
-use super::{early, is_valid_name, language, members};
+use super::{early, in_house, is_valid_name, language, members};
 use crate::custody::encryption;
 use crate::{
+    access::{attribution, sellers},
+    accounting,
+    arrays::member_limits,
     budgets,
     closing::CloseReason,
-    command::{CancelJob, arrays::Abilities, market::SubmitTraining},
+    command::{arrays::Abilities, market::SubmitTraining},
     context::Context,
     ids::{AccountId, JobId},
     ledger::job_holds,
     limits,
+    market::query::Query,
     market::{book, recruits},
     outcome::{Detail, Outcome, Refusal},
     records::queue,
@@ -102,6 +106,10 @@ pub(crate) fn submit_training(
         ))
         .into();
     };
+    let (order, verifier_query) = match within_members_terms(state, ctx, owner, cmd, order) {
+        Ok(restricted) => restricted,
+        Err(refusal) => return refusal.into(),
+    };
     let keys = match encryption::validate_training(state, owner, cmd) {
         Ok(keys) => keys,
         Err(refusal) => return refusal.into(),
@@ -139,26 +147,63 @@ pub(crate) fn submit_training(
         accepted: None,
         accuracy: None,
     };
-    let order =
-        OrderTerms { machines: recruits::owners_to_order(state, ctx.now_ms, &row), ..order };
+    let machines = if cmd.in_house {
+        order.machines
+    } else {
+        recruits::owners_to_order(state, ctx.now_ms, &row)
+    };
+    let order = OrderTerms { machines, ..order };
     let bytes = budgets::job_bytes(&row);
     let held = limits::check_open(state, owner, 1)
         .and_then(|()| budgets::check(state, ctx.now_ms, owner, bytes))
-        .and_then(|()| book::check_terms(state, owner, &order, memory_bytes))
+        .and_then(|()| match cmd.in_house {
+            true => in_house::check(state, &row),
+            false => book::check_terms(state, owner, &order, memory_bytes),
+        })
         .and_then(|()| job_holds::hold_for_job(state, ctx, owner, id, cmd.order.total_limit));
     if let Err(refusal) = held {
         return refusal.into();
     }
     state.jobs.rows.insert(id, row);
     state.custodies.open(id, cmd.vault.map(|vault| Custody { vault, ..Custody::default() }));
-    state.custodies.restrict_verifiers(id, cmd.verifier_query.clone());
+    state.custodies.restrict_verifiers(id, verifier_query);
     encryption::open(state, id, keys);
     limits::opened(state, owner);
     queue::job_opened(state, ctx.now_ms, (ctx.index, id), bytes);
     queue::pin_vault(state, id);
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));
-    book::place_for_job(state, ctx, id, owner, order, memory_bytes);
+    attribution::record_job(state, ctx, id);
+    accounting::count_job(state, id);
+    member_limits::set_active(state, id, true);
+    if cmd.in_house {
+        in_house::open(state, ctx, owner, id);
+    } else {
+        book::place_for_job(state, ctx, id, owner, order, memory_bytes);
+    }
     Outcome::created(id)
+}
+
+/// Returns a job's order and its query for verifiers, restricted to the sellers and the limits of the command's
+/// member. An in-house job pays nobody, and meets the limits when it takes its machines.
+fn within_members_terms(
+    state: &State,
+    ctx: &Context,
+    owner: AccountId,
+    cmd: &SubmitTraining,
+    order: OrderTerms,
+) -> Result<(OrderTerms, Option<Query>), Refusal> {
+    if cmd.in_house {
+        return Ok((order, cmd.verifier_query.clone()));
+    }
+    let mut query = sellers::restrict(state, ctx, owner, order.query.clone())?;
+    if let Some(condition) = member_limits::order_condition(state, ctx, owner, order.machines)? {
+        let too_long = || Refusal::BadQuery(Detail::new("it is too long to add this key's limits"));
+        query = query.and(&condition).ok_or_else(too_long)?;
+    }
+    let verifiers =
+        sellers::restrict(state, ctx, owner, cmd.verifier_query.clone().unwrap_or_default())?;
+    let is_stated = cmd.verifier_query.is_some() || !verifiers.accepts_all();
+    Ok((OrderTerms { query, ..order }, is_stated.then_some(verifiers)))
 }
 
 /// Checks the size of a step-synchronous job's order, and restricts it to workers that can run it.
@@ -176,29 +221,14 @@ fn step_order(order: &OrderTerms) -> Result<OrderTerms, Detail> {
     })
 }
 
-/// Cancels a training job at its owner's request. Its complete rounds are proven and paid
+/// Cancels a training job, with this explanation. Its complete rounds are proven and paid
 /// (`jobs/early.rs`). A job whose last round is complete can no longer be cancelled.
-pub(crate) fn cancel_job(
-    state: &mut State,
-    ctx: &mut Context,
-    owner: AccountId,
-    cmd: &CancelJob,
-) -> Outcome {
-    let Some(row) = state.jobs.rows.get(&cmd.job) else { return Refusal::UnknownJob.into() };
-    if row.owner != owner {
-        return Refusal::NotYourJob.into();
-    }
+pub(crate) fn cancel_job(state: &mut State, ctx: &mut Context, job: JobId, text: &str) -> Outcome {
+    let Some(row) = state.jobs.rows.get(&job) else { return Refusal::UnknownJob.into() };
     match row.state {
         JobState::Training if row.is_in_final_reduction() => Refusal::WrongState.into(),
         JobState::Waiting | JobState::Seeding | JobState::Training => {
-            early::end(
-                state,
-                ctx,
-                cmd.job,
-                JobState::Cancelled,
-                CloseReason::Buyer,
-                "Its owner cancelled it.",
-            );
+            early::end(state, ctx, job, JobState::Cancelled, CloseReason::Buyer, text);
             Outcome::DONE
         }
         JobState::Challenging | JobState::Verifying => Refusal::WrongState.into(),

@@ -4,7 +4,7 @@
 use crate::{
     ids::{AccountId, JobId, MachineId},
     part::subsystem,
-    rows::jobs::{CutRow, JobRow, RollbackRow, RoundRow, RoundShare, TaskRow},
+    rows::jobs::{BorrowedMachine, CutRow, JobRow, RollbackRow, RoundRow, RoundShare, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
@@ -31,6 +31,10 @@ subsystem! {
         pub(super) cuts: Table<JobId, CutRow, 16> = "job_cuts" => by_job,
         /// The trainings in rounds that have been rolled back.
         pub(super) rollbacks: Table<JobId, RollbackRow, 16> = "job_rollbacks" => by_job,
+        /// The in-house trainings, each with its machines while it is open.
+        pub(super) in_house: Table<JobId, Vec<BorrowedMachine>, 16> = "in_house" => by_job,
+        /// The in-house trainings that wait for machines, by owner and submission.
+        pub(super) waiting_in_house: Table<(AccountId, u64, JobId), (), 64> = "waiting_in_house",
     }
 }
 
@@ -45,6 +49,20 @@ impl Jobs {
 
     pub(crate) const fn tasks(&self) -> &Table<(JobId, u32, u32), TaskRow, 64> {
         &self.tasks
+    }
+
+    /// Returns the machines of an open in-house training.
+    pub(crate) fn borrowed_by(&self, job: JobId) -> &[BorrowedMachine] {
+        self.in_house.get(&job).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn waiting_in_house(&self) -> impl Iterator<Item = JobId> {
+        self.waiting_in_house.iter().map(|((.., job), ())| *job)
+    }
+
+    /// Returns the first account from `first` on that has a waiting in-house training.
+    pub(crate) fn next_waiting_account(&self, first: AccountId) -> Option<AccountId> {
+        self.waiting_in_house.range((first, 0, JobId([0; 20]))..).next().map(|((of, ..), ())| *of)
     }
 
     pub(crate) fn marks(&self, job: JobId, round: u32, virtual_worker: u32) -> &[u64] {

@@ -2,6 +2,7 @@
 
 use super::{Change, supply};
 use crate::{
+    access::{spending, tables::Reservation},
     context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::{AccountId, JobId},
@@ -16,7 +17,7 @@ use crate::{
 /// Reserves `amount` of `payer`'s balance for a job. A job only ever has one hold.
 ///
 /// # Errors
-/// Refuses with `insufficient_funds`, and changes nothing.
+/// Refuses with `over_budget` or `insufficient_funds`, and changes nothing.
 pub(crate) fn hold_for_job(
     state: &mut State,
     ctx: &mut Context,
@@ -63,9 +64,11 @@ fn reserve(
     job: JobId,
     amount: Money,
 ) -> Result<(), Refusal> {
+    spending::check(state, ctx, payer, amount)?;
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
+    spending::charge(state, ctx, payer, amount, Some(Reservation::Job(job)));
     let details = MovementDetails {
         cause: Cause::Hold,
         counterparty: None,
@@ -94,6 +97,7 @@ pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Mo
         memo: None,
     };
     ledger::change(state, ctx, payer, Change::Release(excess), details);
+    spending::refund(state, Reservation::Job(job), excess);
 }
 
 /// Pays a machine's earnings or a seller's royalty from a job's hold. Returns the amount paid,
@@ -173,6 +177,8 @@ pub(crate) fn refund(state: &mut State, ctx: &mut Context, job: JobId) -> Money 
     row.refunded = amount;
     row.open = false;
     let payer = row.payer;
+    spending::refund(state, Reservation::Job(job), amount);
+    spending::close(state, Reservation::Job(job));
     if !amount.is_zero() {
         let details = MovementDetails {
             cause: Cause::Refund,

@@ -8,6 +8,7 @@ use super::{
     supply,
 };
 use crate::{
+    access::{spending, tables::Reservation},
     accounts::keys,
     context::{Context, MovementDetails},
     effect::{Cause, Reference},
@@ -39,7 +40,7 @@ pub(crate) enum PaymentSource {
 /// Reserves money for an order.
 ///
 /// # Errors
-/// Refuses with `insufficient_funds`, and changes nothing.
+/// Refuses with `over_budget` or `insufficient_funds`, and changes nothing.
 pub(crate) fn hold(
     state: &mut State,
     ctx: &mut Context,
@@ -47,13 +48,13 @@ pub(crate) fn hold(
     order: OrderId,
     amount: Money,
 ) -> Result<(), Refusal> {
-    reserve(state, ctx, payer, amount, Reference::Order(order))
+    reserve(state, ctx, payer, amount, (order.0, Reference::Order(order)))
 }
 
 /// Reserves more money for an agreement that is being extended.
 ///
 /// # Errors
-/// Refuses with `insufficient_funds`, and changes nothing.
+/// Refuses with `over_budget` or `insufficient_funds`, and changes nothing.
 pub(crate) fn hold_more(
     state: &mut State,
     ctx: &mut Context,
@@ -64,7 +65,7 @@ pub(crate) fn hold_more(
     if amount.is_zero() {
         Ok(())
     } else {
-        reserve(state, ctx, payer, amount, Reference::Agreement(agreement))
+        reserve(state, ctx, payer, amount, (agreement.0, Reference::Agreement(agreement)))
     }
 }
 
@@ -73,11 +74,13 @@ fn reserve(
     ctx: &mut Context,
     payer: AccountId,
     amount: Money,
-    reference: Reference,
+    (id, reference): ([u8; 20], Reference),
 ) -> Result<(), Refusal> {
+    spending::check(state, ctx, payer, amount)?;
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
+    spending::charge(state, ctx, payer, amount, Some(Reservation::Rental(id)));
     change(state, ctx, payer, Change::Hold(amount), details(Cause::Hold, reference));
     Ok(())
 }
@@ -92,6 +95,7 @@ pub(crate) fn release(
 ) {
     if !amount.is_zero() {
         change(state, ctx, payer, Change::Release(amount), details(cause, Reference::Order(order)));
+        spending::refund(state, Reservation::Rental(order.0), amount);
     }
 }
 
@@ -196,6 +200,7 @@ pub(crate) fn return_earnings(
 pub(crate) fn refund(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
     let Parties { agreement, buyer, .. } = parties;
     if !amount.is_zero() {
+        spending::refund(state, Reservation::Rental(agreement.0), amount);
         change(
             state,
             ctx,

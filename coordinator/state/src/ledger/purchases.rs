@@ -2,6 +2,7 @@
 
 use super::supply;
 use crate::{
+    access::{sellers, spending},
     context::{Context, MovementDetails},
     effect::{Cause, Memo},
     ids::AccountId,
@@ -15,7 +16,7 @@ use crate::{
 /// Pays a listing's price to its seller, and the network's fee on top of it.
 ///
 /// # Errors
-/// Refuses with `insufficient_funds`, and changes nothing.
+/// Refuses with `seller_not_allowed`, `over_budget` or `insufficient_funds`, and changes nothing.
 pub(crate) fn pay(
     state: &mut State,
     ctx: &mut Context,
@@ -24,9 +25,15 @@ pub(crate) fn pay(
 ) -> Result<(), Refusal> {
     let price = listing.terms.price;
     let fee = price.fee_paid(state.administration.policy().fee_bp).unwrap_or(Money::MAX);
-    if price.checked_add(fee).is_none_or(|total| total > limits::spendable(state, buyer)) {
+    let total = price.checked_add(fee).ok_or(Refusal::InsufficientFunds)?;
+    if !total.is_zero() {
+        sellers::check(state, ctx, buyer, listing.owner)?;
+    }
+    spending::check(state, ctx, buyer, total)?;
+    if total > limits::spendable(state, buyer) {
         return Err(Refusal::InsufficientFunds);
     }
+    spending::charge(state, ctx, buyer, total, None);
     let memo = Memo::of(&listing.terms.name);
     for (to, amount, cause) in
         [(listing.owner, price, Cause::Royalty), (AccountId::TREASURY, fee, Cause::Fee)]

@@ -3,11 +3,9 @@
 
 use crate::{
     arrays::returns,
-    command::RestMachine,
     context::Context,
-    ids::{AccountId, MachineId},
+    ids::MachineId,
     market::index_sync,
-    outcome::{Outcome, Refusal},
     rows::machines::{MachineRow, PauseState},
     state::State,
 };
@@ -35,25 +33,11 @@ impl MachineRow {
     }
 }
 
-/// Pauses or resumes a machine at its owner's request.
-pub(crate) fn set_by_owner(
-    state: &mut State,
-    ctx: &mut Context,
-    owner: AccountId,
-    cmd: RestMachine,
-) -> Outcome {
-    let Some(row) = state.machines.rows.get(&cmd.machine) else {
-        return Refusal::UnknownMachine.into();
-    };
-    if row.owner != owner {
-        return Refusal::NotYourMachine.into();
-    }
-    if row.revoked {
-        return Refusal::MachineRevoked.into();
-    }
-    let pause = PauseState { by_owner: cmd.paused, ..row.pause };
-    change(state, ctx, cmd.machine, pause);
-    Outcome::DONE
+/// Pauses or resumes a machine for its owner or for the administrators.
+pub(crate) fn set_by_owner(state: &mut State, ctx: &mut Context, machine: MachineId, paused: bool) {
+    let Some(row) = state.machines.rows.get(&machine) else { return };
+    let pause = PauseState { by_owner: paused, ..row.pause };
+    change(state, ctx, machine, pause);
 }
 
 /// Records whether a machine's worker has paused it.

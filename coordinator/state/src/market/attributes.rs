@@ -230,6 +230,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::SharesInputs => self.has(Abilities::SHARES_INPUTS),
             TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
             TextAttribute::MarkedAnswers => self.has(Abilities::MARKED_ANSWERS),
+            TextAttribute::DelegatedKeys => self.has(Abilities::DELEGATED_KEYS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -418,6 +419,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::SharesInputs
             | TextAttribute::Encryption
             | TextAttribute::MarkedAnswers
+            | TextAttribute::DelegatedKeys
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
@@ -465,6 +467,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::SharesInputs
         | TextAttribute::Encryption
         | TextAttribute::MarkedAnswers
+        | TextAttribute::DelegatedKeys
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os

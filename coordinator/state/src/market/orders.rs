@@ -12,6 +12,7 @@ use super::{
     pricing,
 };
 use crate::{
+    access::{attribution, sellers, spending, tables::Reservation},
     agreements::AWAY_DEFAULT_S,
     arrays::tenancy,
     command::market::{AmendOrder, CancelOrder, PlaceOrder},
@@ -71,11 +72,15 @@ pub(crate) fn place_with_id(
     state: &mut State,
     ctx: &mut Context,
     buyer: AccountId,
-    cmd: PlaceOrder,
+    mut cmd: PlaceOrder,
     id: OrderId,
     array: Option<JobId>,
 ) -> Result<(), Refusal> {
     check(state, ctx, &cmd)?;
+    if let Some(offer) = cmd.offer.and_then(|offer| state.market.offers.get(&offer)) {
+        sellers::check(state, ctx, buyer, offer.owner)?;
+    }
+    cmd.query = sellers::restrict(state, ctx, buyer, cmd.query)?;
     // An order with this id may already exist, because an envelope id can be reused after the
     // envelope has expired.
     if state.market.orders.contains(&id) {
@@ -83,6 +88,7 @@ pub(crate) fn place_with_id(
     }
     limits::check_open(state, buyer, 1)?;
     orders::hold(state, ctx, buyer, id, cmd.total_limit)?;
+    attribution::record(state, ctx, id.0);
     let PlaceOrder {
         machines: wanted,
         price_limit,
@@ -252,7 +258,8 @@ pub(crate) fn amend(
     let price_limit = cmd.price_limit.unwrap_or(row.price_limit);
     let money = cmd.total_limit.unwrap_or(row.money);
     let due_ms = cmd.expires_ms.unwrap_or(row.due_ms);
-    let checked = check_machines(wanted)
+    let checked = sellers::check_query(state, ctx, buyer, &row.query)
+        .and_then(|()| check_machines(wanted))
         .and_then(|()| {
             if price_limit.is_zero() || money.is_zero() { Err(Refusal::ZeroPrice) } else { Ok(()) }
         })
@@ -320,6 +327,8 @@ pub(super) fn lapse(state: &mut State, ctx: &mut Context, order: OrderId) {
 pub(super) fn finish(state: &mut State, ctx: &mut Context, order: OrderId, cause: Cause) {
     let Some(row) = end_order(state, order) else { return };
     orders::release(state, ctx, (row.buyer, order), row.money, cause);
+    spending::close(state, Reservation::Rental(order.0));
+    attribution::forget(state, order.0);
     limits::closed(state, row.buyer);
     tenancy::on_supply_ended(state, ctx, row.array);
 }

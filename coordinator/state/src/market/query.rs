@@ -77,6 +77,16 @@ impl Query {
         Ok(Self { text: text.into(), condition: Arc::new(condition) })
     }
 
+    /// Returns the query with one more condition, or `None` if it would become too large.
+    pub(crate) fn and(&self, condition: &str) -> Option<Self> {
+        if self.accepts_all() {
+            Self::parse(condition)
+        } else {
+            Self::parse(&format!("({self}) && {condition}"))
+        }
+        .ok()
+    }
+
     /// Returns the canonical text, which is empty for the query that every machine satisfies.
     pub fn text(&self) -> &Arc<str> {
         &self.text

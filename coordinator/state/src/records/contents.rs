@@ -5,7 +5,11 @@ use crate::{
     ids::{Hash, JobId, MachineId},
     part,
     rows::{
-        agreements::AgreementRow, arrays::CheckpointRow, disputes::DisputeRow, market::OfferRow,
+        accounting::{UsageKey, UsageTotals},
+        agreements::AgreementRow,
+        arrays::CheckpointRow,
+        disputes::DisputeRow,
+        market::OfferRow,
     },
 };
 use matrixai_proto::v1;
@@ -66,6 +70,15 @@ pub fn contents(record: &v1::Record) -> Result<Vec<Content>, BadRecord> {
         }
     }
     Ok(all)
+}
+
+/// Returns the rows of a record of usage.
+///
+/// # Errors
+/// Fails like [`contents`].
+pub fn usage(record: &v1::Record) -> Result<Vec<(UsageKey, UsageTotals)>, BadRecord> {
+    let page = record.tables.iter().find(|page| page.table == "usage");
+    page.map_or(Ok(Vec::new()), |page| rows(page).map(Iterator::collect))
 }
 
 fn rows<R: DeserializeOwned>(page: &v1::TableRows) -> Result<std::vec::IntoIter<R>, BadRecord> {

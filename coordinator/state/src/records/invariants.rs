@@ -56,6 +56,8 @@ fn check_rows(state: &State) -> Result<(), String> {
     add("volume_users", state.storage.recorded_users().collect());
     add("array_after", state.arrays.dependents().collect());
     add("orders", state.orders().filter_map(|row| row.job.or(row.array)).collect());
+    add("member_jobs", state.arrays.jobs_of_members().collect());
+    add("waiting_in_house", state.jobs.waiting_in_house().collect());
     add("machines", state.machines().filter_map(|row| row.job).collect());
     let rentals = state.agreements().filter_map(|row| row.original_order.as_ref()?.array);
     add("agreements", rentals.collect());

@@ -3,6 +3,7 @@
 
 use crate::{
     budgets,
+    ids::AccountId,
     ids::{AgreementId, JobId},
     rows::{
         agreements::AgreementRow,
@@ -10,6 +11,7 @@ use crate::{
     },
     state::State,
 };
+use matrixai_protocol::array::Vault;
 use matrixai_protocol::ids::derive;
 use std::collections::BTreeMap;
 
@@ -37,6 +39,24 @@ impl State {
     /// Returns the agreements that an array job has made for itself. Some of them may have retired.
     pub fn job_rentals(&self, job: JobId) -> impl Iterator<Item = AgreementId> {
         self.records.rentals_of(job)
+    }
+
+    /// Returns the jobs of a vault that are in the state.
+    pub(crate) fn jobs_in_vault(
+        &self,
+        owner: AccountId,
+        vault: Vault,
+    ) -> impl Iterator<Item = JobId> {
+        let pin = pin_of(owner, vault);
+        self.records
+            .pins
+            .range((pin, [0; 20])..=(pin, [0xff; 20]))
+            .map(|((_, job), ())| JobId(*job))
+    }
+
+    /// Returns the index of the log entry that submitted a resident job.
+    pub(crate) fn submission_index(&self, job: JobId) -> Option<u64> {
+        self.records.residents.get(&job).map(|row| row.index)
     }
 
     /// Returns whether a job has retired, and a command has needed a copy of its rows since.
@@ -75,8 +95,11 @@ pub(crate) fn pin_vault(state: &mut State, job: JobId) {
 }
 
 pub(super) fn vault_pin(state: &State, job: JobId) -> Option<[u8; 20]> {
-    let vault = state.custodies.get(&job)?.vault;
-    Some(derive(&[b"MatrixAI/vault-pin/v1", &state.owner_of(job)?.0, &vault]))
+    Some(pin_of(state.owner_of(job)?, state.custodies.get(&job)?.vault))
+}
+
+fn pin_of(owner: AccountId, vault: Vault) -> [u8; 20] {
+    derive(&[b"MatrixAI/vault-pin/v1", &owner.0, &vault])
 }
 
 /// Registers a new agreement, which may belong to an array job.

@@ -2,6 +2,8 @@
 
 use super::{append::append, queue};
 use crate::{
+    access::attribution,
+    accounting::usage_id,
     agreements::periods,
     arrays::verifiers::SAMPLING_WINDOW_MS,
     budgets,
@@ -20,6 +22,7 @@ use crate::{
     state::State,
 };
 use matrixai_proto::v1::{self, RecordKind};
+use matrixai_protocol::calendar::day_of;
 use std::collections::BTreeMap;
 
 /// The number of rows that every log entry may retire. A subject retires as a whole, so the last one
@@ -41,6 +44,20 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, entry_bytes: usize) {
         && let Some((ended_ms, retiree)) = queue::pop_due(state, ctx.now_ms)
     {
         let rows = examine(state, ctx, retiree, ended_ms);
+        left = left.saturating_sub(rows.saturating_add(EXAMINATION_ROWS));
+    }
+    retire_usage(state, ctx);
+}
+
+/// Retires the usage of earlier days.
+fn retire_usage(state: &mut State, ctx: &mut Context) {
+    let mut left = ROWS_PER_ENTRY;
+    while left > 0 {
+        let due = state.accounting.take_due(day_of(ctx.now_ms));
+        let Some(id) = due.first().map(|(key, _)| usage_id(key.day, key.account)) else { return };
+        let mut rows = RetiredRows::default();
+        rows.whole("usage", &due);
+        let rows = record(state, ctx, (RecordKind::Usage, id), None, rows);
         left = left.saturating_sub(rows.saturating_add(EXAMINATION_ROWS));
     }
 }
@@ -110,6 +127,7 @@ fn retire_agreement(state: &mut State, ctx: &mut Context, id: AgreementId) -> Op
         return Some(0);
     };
     state.records.pins.remove(&(row.offer.0, id.0));
+    attribution::forget(state, id.0);
     state.market.copy_billing(row.offer, &mut rows);
     state.market.keep_pay(row.matched_ms, row.machine, row.paid);
     state.pools.take_sale(row.machine, id, &mut rows);
@@ -225,7 +243,10 @@ fn summary(state: &State, job: JobId, resident: Resident) -> v1::JobSummary {
     let cost = (rentals.flat_map(|row| [row.paid, row.fees]))
         .chain(state.hold(job).into_iter().flat_map(|hold| [hold.paid, hold.fees]))
         .try_fold(Money::ZERO, Money::checked_add);
+    let attribution = state.attribution(job).cloned().unwrap_or_default();
     let common = v1::JobSummary {
+        member: attribution.name,
+        project: attribution.project,
         index: resident.index,
         cost: cost.unwrap_or(Money::MAX).to_string(),
         ..v1::JobSummary::default()

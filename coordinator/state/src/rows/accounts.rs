@@ -185,6 +185,8 @@ pub(crate) enum KeyOwner {
     Node(NodeId),
     /// The key belonged to this account, has been replaced, and can no longer sign.
     Retired(AccountId),
+    /// The key was delegated to the member with this number, whose row says whether it can still sign.
+    Delegate(AccountId, u32),
 }
 
 /// A key and its owner, aligned to fit into one CPU cache line.

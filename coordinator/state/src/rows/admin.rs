@@ -9,7 +9,7 @@ use super::{budgets::Budgets, records::RetirementPolicy};
 use crate::{
     command::drilling::PublishCampaign,
     genesis::Genesis,
-    ids::{AccountId, Key, MachineId, NodeId, ProposalId},
+    ids::{AccountId, JobId, Key, MachineId, NodeId, ProposalId, VolumeId},
     money::Money,
 };
 use matrixai_protocol::power::PowerPolicy;
@@ -167,4 +167,33 @@ pub enum Action {
     SetRetirement(RetirementPolicy),
     /// Action 131 sets the limits on the size of the state and on the growth of the log.
     SetBudgets(Budgets),
+    /// Action 140 stops an account's keys from acting, or lets them act again.
+    SuspendAccount {
+        /// The account.
+        account: AccountId,
+        /// Whether the suspension ends.
+        resumes: bool,
+    },
+    /// Action 141 lets the holders of these account ids open them.
+    AdmitAccounts(Vec<AccountId>),
+    /// Action 142 sets whether only members may open accounts and read the ledger.
+    SetMembership(bool),
+    /// Action 143 cancels jobs of any owners.
+    CancelJobs(Vec<JobId>),
+    /// Action 144 keeps new work from a machine of any owner, or ends that.
+    DrainMachine {
+        /// The machine.
+        machine: MachineId,
+        /// Whether the drain ends.
+        resumes: bool,
+    },
+    /// Action 145 deletes stored data of any owners.
+    DeleteData {
+        /// The closed jobs whose data is deleted.
+        jobs: Vec<JobId>,
+        /// The volumes that are deleted.
+        volumes: Vec<VolumeId>,
+    },
+    /// Action 146 sets the URL of the service for single sign-on and notifications.
+    SetPortal(String),
 }

@@ -423,16 +423,7 @@ impl LoanRow {
     }
 
     pub(crate) fn decayed(&self, now_ms: u64) -> u64 {
-        let since_ms = now_ms.saturating_sub(self.used_ms);
-        let halves =
-            u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
-        let used = self.used.checked_shr(halves).unwrap_or(0);
-        // Approximate the exponential decay by interpolating linearly between two whole half-lives.
-        let part = u128::from(since_ms.checked_rem(HALF_LIFE_MS).unwrap_or(0));
-        let less = u128::from(used)
-            .saturating_mul(part)
-            .checked_div(u128::from(HALF_LIFE_MS).saturating_mul(2));
-        used.saturating_sub(less.and_then(|less| u64::try_from(less).ok()).unwrap_or(0))
+        decay(self.used, now_ms.saturating_sub(self.used_ms))
     }
 
     pub(crate) fn add(&mut self, now_ms: u64, core_ms: u64) {
@@ -471,6 +462,18 @@ impl LoanRow {
         let used = u128::from(self.used(now_ms).saturating_add(penalty)) << 10_u32;
         used.checked_div(self.weight.into()).unwrap_or(u128::MAX)
     }
+}
+
+/// Returns what remains of some usage after `since_ms` milliseconds, if it halves each day.
+pub(crate) fn decay(used: u64, since_ms: u64) -> u64 {
+    let halves = u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
+    let used = used.checked_shr(halves).unwrap_or(0);
+    // Approximate the exponential decay by interpolating linearly between two whole half-lives.
+    let part = u128::from(since_ms.checked_rem(HALF_LIFE_MS).unwrap_or(0));
+    let less = u128::from(used)
+        .saturating_mul(part)
+        .checked_div(u128::from(HALF_LIFE_MS).saturating_mul(2));
+    used.saturating_sub(less.and_then(|less| u64::try_from(less).ok()).unwrap_or(0))
 }
 
 /// The capacity that a machine's running tasks leave free.
@@ -578,3 +581,6 @@ pub(crate) fn expected_ms(tasks: u64, speed: u64) -> u64 {
         .unwrap_or(0);
     u64::try_from(ms).unwrap_or(u64::MAX)
 }
+
+/// A job's key in the run queue of its member: that of the account's queue, with the member after the account.
+pub(crate) type MemberQueueKey = (AccountId, super::access::MemberNumber, u32, u64, JobId);

@@ -434,3 +434,13 @@ pub struct TaskRow {
     /// The machine time that is billed for computing this training segment, in ms.
     pub billed_ms: u64,
 }
+
+/// A machine that an open in-house training has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BorrowedMachine {
+    pub(crate) machine: MachineId,
+    /// The number of cores that count against the loan of the job's owner.
+    pub(crate) lent: u32,
+    /// The ledger time at which the job took the machine, in ms.
+    pub(crate) since_ms: u64,
+}

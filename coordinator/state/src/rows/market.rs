@@ -46,12 +46,7 @@ impl OrderTerms {
     /// Returns the terms with one more condition in their query, or `None` if the query would
     /// become too large.
     pub(crate) fn with_condition(&self, condition: &str) -> Option<Self> {
-        let text = if self.query.accepts_all() {
-            condition.to_owned()
-        } else {
-            format!("({}) && {condition}", self.query.text())
-        };
-        Some(Self { query: Query::parse(&text).ok()?, ..self.clone() })
+        Some(Self { query: self.query.and(condition)?, ..self.clone() })
     }
 }
 

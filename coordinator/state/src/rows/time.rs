@@ -86,6 +86,8 @@ pub(crate) enum Timer {
     Escrow(DisputeId),
     /// Something that had to stay in the state is examined again. It ended at this ledger time, in ms.
     Retire(Retiree, u64),
+    /// A key of this member expires.
+    KeyExpiry(u32),
 }
 
 impl Timer {
@@ -96,6 +98,7 @@ impl Timer {
             | Timer::Proposal(_)
             | Timer::Stake(_)
             | Timer::Loan(_)
+            | Timer::KeyExpiry(_)
             | Timer::Promotion(_) => 1,
             Timer::Order(_) | Timer::Agreement(_) | Timer::Retire(..) => 4,
             Timer::Power(_) | Timer::Weight(_) | Timer::Affiliation(_) => 16,

@@ -46,6 +46,7 @@ impl State {
         escrow::adopt_earlier_games(self);
         queue::adopt(self);
         recount::adopt(self);
+        self.accounting.begin(self.now_ms());
     }
 
     /// Makes votes decide all disagreements in the jobs that are open. The module of rules version

@@ -62,7 +62,7 @@ pub(super) fn record_loss(state: &mut State, now_ms: u64, job: JobId, machine: M
 pub(super) fn replace_if_lost(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, steps)) = state.training_step_rows(job) else { return };
     let reports = steps.active(row).filter(|(_, participant)| participant.lost_aggregator);
-    let owners = members::owner_count(state, reports.map(|(member, _)| member));
+    let owners = members::owner_count(state, row.id, reports.map(|(member, _)| member));
     if members::is_majority(state, row, owners)
         || state.voters().all(|node| node.id != steps.aggregator)
     {

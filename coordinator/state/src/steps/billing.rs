@@ -154,11 +154,15 @@ fn projected_pay(
 
 /// Credits the members of a job that has been paid with computing power and election weight for
 /// their tokens. A seeded job earns neither, because its gradients could be stored and sent again.
-/// Nor does a job with reward programs, whose author could skip the fuel that they burn.
+/// Nor does a job with reward programs, whose author could skip the fuel that they burn, or an
+/// in-house job.
 pub(super) fn credit(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, steps)) = state.step_rows(job) else { return };
     let has_programs = row.spec.language().is_some_and(|language| language.reward_fuel() > 0);
-    if row.spec.sync != (Synchronisation::Step { seeded: false }) || has_programs {
+    if row.spec.sync != (Synchronisation::Step { seeded: false })
+        || has_programs
+        || state.is_in_house(job)
+    {
         return;
     }
     let (segment_credit, segment_ops) = (row.spec.credit_micro_ut(), row.spec.task_ops());

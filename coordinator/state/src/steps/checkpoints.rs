@@ -192,7 +192,7 @@ fn has_signed_records(state: &State, job: JobId, round: u32, result: &SegmentRes
 /// signed records. Returns `None` if there is none, or if no other owner can have received the steps.
 pub(super) fn last_reported(state: &State, job: JobId) -> Option<u32> {
     let row = state.jobs.get(&job)?;
-    if members::owner_count(state, row.members.iter()) < members::OWNERS_MIN {
+    if members::owner_count(state, row.id, row.members.iter()) < members::OWNERS_MIN {
         return None;
     }
     let reached = |member: &Member| {
@@ -216,7 +216,7 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
     let Some((_, detail)) = complaints.first() else { return };
     let next = state.steps.next_checkpoint(job);
     let complaining = steps.active(row).filter(|(_, participant)| participant.bad_data.is_some());
-    let owners = members::owner_count(state, complaining.map(|(member, _)| member));
+    let owners = members::owner_count(state, row.id, complaining.map(|(member, _)| member));
     // An owner that is left alone must not be able to void the work that others have agreed on.
     let mut content = steps.active(row).filter(|(_, participant)| participant.bad_data.is_none());
     let is_refuted = next > 0 && content.any(|(member, _)| state.is_protected(job, member.machine));
@@ -261,7 +261,7 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     let votes: Option<Vec<_>> =
         row.active().map(|member| Some((member, result_of(member)?))).collect();
     // An owner that is left alone waits for a second one until the job is cut.
-    let is_alone = members::active_owners(state, row) < members::OWNERS_MIN;
+    let is_alone = members::lacks_second_owner(state, row);
     let may_agree = !is_alone || steps.closing_ms.is_some() && last_reported(state, job).is_some();
     let Some(votes) = votes.filter(|_| may_agree) else { return false };
     let Some(result) = majority_result(state, row, &votes).cloned() else {
@@ -311,7 +311,7 @@ fn majority_result<'a>(
         members::is_majority(
             state,
             row,
-            members::owner_count(state, agreeing.map(|(member, _)| *member)),
+            members::owner_count(state, row.id, agreeing.map(|(member, _)| *member)),
         )
     };
     let results = || votes.iter().map(|(_, result)| *result);

@@ -8,11 +8,11 @@ use super::{
 use crate::{
     closing::CloseReason,
     command::{
-        CancelJob, FailureReason, TaskFailed,
+        FailureReason, TaskFailed,
         steps::{MemberReport, StepCommand},
     },
     context::Context,
-    ids::{AccountId, JobId, MachineId},
+    ids::{JobId, MachineId},
     jobs::{DETAIL_BYTES_MAX, submit},
     outcome::{Outcome, Refusal},
     rows::{
@@ -117,22 +117,16 @@ fn record_failure(
 
 /// Cancels a job at its owner's request. Its agreed segments are still checked and paid, and a job
 /// whose last segment is agreed can no longer be cancelled.
-pub(crate) fn cancel(
-    state: &mut State,
-    ctx: &mut Context,
-    owner: AccountId,
-    cmd: &CancelJob,
-) -> Outcome {
-    let job = cmd.job;
-    let Some((row, _)) = state.training_step_rows(job).filter(|(row, _)| row.owner == owner) else {
-        // All other cases are answered as for any training job, and change nothing.
-        return submit::cancel_job(state, ctx, owner, cmd);
+pub(crate) fn cancel(state: &mut State, ctx: &mut Context, job: JobId, text: &str) -> Outcome {
+    let Some((row, _)) = state.training_step_rows(job) else {
+        // All other cases are answered as for any training job.
+        return submit::cancel_job(state, ctx, job, text);
     };
     if row.round >= row.spec.rounds {
         return Refusal::WrongState.into();
     }
     let unpaid = (JobState::Cancelled, CloseReason::Buyer);
-    ending::cut_to_reported(state, ctx, job, unpaid, "Its owner cancelled it.");
+    ending::cut_to_reported(state, ctx, job, unpaid, text);
     conclude(state, ctx, job, Ok(()))
 }
 

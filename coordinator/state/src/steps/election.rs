@@ -46,7 +46,8 @@ pub(super) fn could_defend(state: &State, (job, segment, _): CheckKey, member: &
 /// or of an earlier verifier that contradicted it. The market never rents a buyer's own machines.
 ///
 /// A prover that plays verifies itself if all other owners are gone, and the job is ending or one of
-/// them has lost a challenge. Otherwise a buyer's accomplices could leave with the model unpaid.
+/// them has lost a challenge. Otherwise a buyer's accomplices could leave with the model unpaid. The only
+/// machine of an in-house job also checks itself.
 pub(super) fn eligible<'a>(
     state: &State,
     row: &'a JobRow,
@@ -56,13 +57,14 @@ pub(super) fn eligible<'a>(
     let ((job, segment, position), prover) = (key, check.work.machine);
     let dissenters = objections::objectors(state, key).chain(check.dissent.map(|(of, _)| of));
     let parties = dissenters.chain([prover]).filter_map(|machine| row.member(machine));
-    let barred: Vec<_> = parties.map(|member| state.party_of_owner(member.owner)).collect();
+    let barred: Vec<_> =
+        parties.map(|member| state.party_in(job, member.machine, member.owner)).collect();
     let needs_player = check.dissent.is_some()
         && can_defend(state, key, prover)
         && vote::is_immune(state, job, Subject::Shares(segment, position), prover);
     let needs_defender = check.dissent.is_some() && is_orphaned(state, job, prover);
     let others = row.active().filter(|member| {
-        !barred.contains(&state.party_of_owner(member.owner))
+        !barred.contains(&state.party_in(job, member.machine, member.owner))
             && (!needs_defender || could_defend(state, key, member))
     });
     let others: Vec<_> =
@@ -73,7 +75,9 @@ pub(super) fn eligible<'a>(
             .disputes
             .in_job(job)
             .any(|of| matches!(of.verdict, Some(Verdict::ChallengerLost | Verdict::DefenderLost)));
-        check.dissent.is_none() && state.is_protected(job, prover) && (is_ending || has_loser)
+        check.dissent.is_none()
+            && (state.is_in_house(job)
+                || state.is_protected(job, prover) && (is_ending || has_loser))
     };
     if others.is_empty() && is_deserted() {
         row.active().filter(|member| member.machine == prover).collect()

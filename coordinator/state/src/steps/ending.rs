@@ -141,7 +141,7 @@ pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: Job
     let confirming = all.filter(|(_, participant)| participant.delivered).map(|(member, _)| member);
     if row.state != JobState::Verifying
         || state.disputes.delay(job)
-        || members::owner_count(state, confirming) < needed
+        || members::owner_count(state, row.id, confirming) < needed
     {
         return;
     }

@@ -35,7 +35,8 @@ fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'stati
         own.fold(0, |sum: u32, (_, check)| sum.saturating_add(check.work.examples))
     };
     let has_eligible_verifiers = state.steps.unverified_checks(job).all(|(_, check)| {
-        let party = |machine| row.member(machine).map(|member| state.party_of_owner(member.owner));
+        let party =
+            |machine| row.member(machine).map(|member| state.party_in(job, machine, member.owner));
         let is_independent = |verifier| {
             party(verifier) != party(check.work.machine)
                 && check.dissent.is_none_or(|(dissenter, _)| party(verifier) != party(dissenter))
@@ -43,7 +44,8 @@ fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'stati
         check.awaited().is_none_or(|verifier| {
             row.active().any(|member| member.machine == verifier)
                 && (is_independent(verifier)
-                    || verifier == check.work.machine && state.is_protected(job, verifier))
+                    || verifier == check.work.machine
+                        && (state.is_protected(job, verifier) || state.is_in_house(job)))
         })
     });
     [

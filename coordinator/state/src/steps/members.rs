@@ -36,13 +36,25 @@ pub(super) fn active_count(row: &JobRow) -> u32 {
 }
 
 /// Returns the number of distinct owners of these members.
-pub(super) fn owner_count<'a>(state: &State, members: impl Iterator<Item = &'a Member>) -> u32 {
-    members.map(|member| state.party_of_owner(member.owner)).collect::<BTreeSet<_>>().len() as u32
+pub(super) fn owner_count<'a>(
+    state: &State,
+    job: JobId,
+    members: impl Iterator<Item = &'a Member>,
+) -> u32 {
+    members
+        .map(|member| state.party_in(job, member.machine, member.owner))
+        .collect::<BTreeSet<_>>()
+        .len() as u32
 }
 
 /// Returns the number of owners that have an active member in a job.
 pub(super) fn active_owners(state: &State, row: &JobRow) -> u32 {
-    owner_count(state, row.active())
+    owner_count(state, row.id, row.active())
+}
+
+/// Returns whether a job must wait for a member of a second owner. An in-house job continues on one machine.
+pub(super) fn lacks_second_owner(state: &State, row: &JobRow) -> bool {
+    active_owners(state, row) < if state.is_in_house(row.id) { 1 } else { OWNERS_MIN }
 }
 
 /// Returns whether this many owners are a strict majority of those with an active member.
@@ -53,7 +65,9 @@ pub(super) fn is_majority(state: &State, row: &JobRow, owners: u32) -> bool {
 /// Returns whether an owner has no active member in a job.
 pub(super) fn is_new_owner(state: &State, row: &JobRow, owner: AccountId) -> bool {
     let party = state.party_of_owner(owner);
-    row.active().all(|member| state.party_of_owner(member.owner) != party)
+    // In an in-house job, every further machine counts as a new owner.
+    state.is_in_house(row.id)
+        || row.active().all(|member| state.party_of_owner(member.owner) != party)
 }
 
 /// Returns whether a job has room for another active member of this owner. Places are reserved for

@@ -1,7 +1,7 @@
 //! The recruitment of further members from the market: replacements for computing members that are
 //! gone, and members that only verify if the job has too few owners.
 
-use super::members::{self, OWNERS_MIN};
+use super::members;
 use crate::{
     beacon,
     context::Context,
@@ -49,7 +49,11 @@ pub(super) fn fill_vacancies(state: &mut State, ctx: &mut Context, job: JobId) {
         }
     }
     let Some((row, _)) = state.training_step_rows(job) else { return };
-    let reason = if members::active_owners(state, row) < OWNERS_MIN { WAITING_REASON } else { "" };
+    let reason = match (members::lacks_second_owner(state, row), state.is_in_house(job)) {
+        (false, _) => "",
+        (true, false) => WAITING_REASON,
+        (true, true) => "It has lost its machines, and waits for one of them or for a free one.",
+    };
     if row.reason != reason
         && let Some(row) = state.jobs.get_mut_for_steps(&job)
     {
@@ -80,7 +84,11 @@ fn search(state: &State, now_ms: u64, job: JobId) -> Vec<MatchedMachine> {
     if !has_checkpoint || state.beats.newest().number < steps.recruit_beat {
         return Vec::new();
     }
-    recruits::offers_for(state, now_ms, row)
+    if state.is_in_house(job) {
+        jobs::in_house::idle_machines(state, row)
+    } else {
+        recruits::offers_for(state, now_ms, row)
+    }
 }
 
 /// Returns whether a job has room for an offer's machine, and has not rented it already.
@@ -97,17 +105,26 @@ fn recruit(
     offer: &MatchedMachine,
     vacancy: Vacancy,
 ) {
-    recruits::rent(state, ctx, job, offer);
+    if state.is_in_house(job) {
+        jobs::in_house::take(state, ctx, job, offer.machine);
+    } else {
+        recruits::rent(state, ctx, job, offer);
+    }
     jobs::members::add(state, job, offer);
     let (machine, computes) = (offer.machine, vacancy == Vacancy::Computing);
     if let Some(steps) = state.steps.rows.get_mut(&job) {
         steps.participants.push(Participant::new(machine, computes, ctx.now_ms));
     }
-    let text = format!(
-        "Job {job} has rented machine {machine} at {} MAI an hour to {}.",
-        InMai(offer.price_per_hour),
-        if computes { "replace a lost machine" } else { "verify its steps" }
-    );
+    let text = if state.is_in_house(job) {
+        let role = if computes { "compute" } else { "check" };
+        format!("Job {job} has taken machine {machine} to {role} its steps.")
+    } else {
+        format!(
+            "Job {job} has rented machine {machine} at {} MAI an hour to {}.",
+            InMai(offer.price_per_hour),
+            if computes { "replace a lost machine" } else { "verify its steps" }
+        )
+    };
     ctx.event("job.recruited", job, text);
 }
 

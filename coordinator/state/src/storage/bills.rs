@@ -3,6 +3,7 @@
 
 use super::volumes;
 use crate::{
+    accounting::work::{self, Usage},
     context::Context,
     ids::{AccountId, NodeId},
     ledger::purchases,
@@ -67,11 +68,26 @@ impl State {
     }
 }
 
-/// Returns the charge for one day, times 1,024. An account never pays for more than its quota.
-fn rate(state: &State, account: AccountId, bill: &StorageBill) -> Money {
+/// Returns the largest amount that a majority of the voters confirms, in MiB.
+fn confirmed_mib(state: &State, bill: &StorageBill) -> u64 {
     let mut readings: Vec<u64> = bill.readings.iter().map(|(_, mib)| *mib).collect();
     readings.sort_unstable();
-    let confirmed = readings.into_iter().nth_back(state.majority().saturating_sub(1)).unwrap_or(0);
+    readings.into_iter().nth_back(state.majority().saturating_sub(1)).unwrap_or(0)
+}
+
+/// Returns the use of storage since each bill has last accrued.
+pub(crate) fn usage_in_progress(state: &State) -> Usage {
+    let bills = state.storage.bills.iter();
+    bills
+        .flat_map(|(of, bill)| {
+            work::of_storage(state, *of, confirmed_mib(state, bill), bill.accrued_ms)
+        })
+        .collect()
+}
+
+/// Returns the charge for one day, times 1,024. An account never pays for more than its quota.
+fn rate(state: &State, account: AccountId, bill: &StorageBill) -> Money {
+    let confirmed = confirmed_mib(state, bill);
     let quota = state.limits_of(account).storage_bytes;
     let mib = if quota == 0 { confirmed } else { confirmed.min(quota >> 20) };
     state.storage_price().times(mib).unwrap_or(Money::MAX)
@@ -102,12 +118,15 @@ pub(super) fn report(
             .storage_bill(account)
             .cloned()
             .unwrap_or(StorageBill { due_ms, ..StorageBill::default() });
+        let earlier_mib = confirmed_mib(state, &bill);
         bill.readings.retain(|(other, _)| *other != node && voters.contains(other));
         bill.readings.extend((mib > 0).then_some((node, mib)));
         let new_rate = rate(state, account, &bill);
         let pays = is_payable(state, account, &bill) || new_rate.is_zero();
         // Each accrual rounds down, so a single voter must not be able to cause many of them.
         if pays || new_rate != bill.rate {
+            let usage = work::of_storage(state, account, earlier_mib, bill.accrued_ms);
+            work::record(state, usage);
             let charge = bill.rate.part(
                 ctx.now_ms.saturating_sub(bill.accrued_ms),
                 MIB_PER_GIB.saturating_mul(DAY_MS),

@@ -7,6 +7,7 @@
 use super::Roles;
 use crate::rows::encryption::KeyGrant;
 use crate::{
+    access::attribution,
     budgets,
     command::{arrays::SubmitArray, storage::CommitVolume},
     context::Context,
@@ -100,7 +101,11 @@ fn in_use(job: JobId) -> Refusal {
 }
 
 /// Checks that an account owns a volume that no job uses.
-fn check_idle(state: &State, owner: AccountId, id: VolumeId) -> Result<&VolumeRow, Refusal> {
+pub(crate) fn check_idle(
+    state: &State,
+    owner: AccountId,
+    id: VolumeId,
+) -> Result<&VolumeRow, Refusal> {
     let row = state.volume(id).filter(|row| row.owner == owner).ok_or(Refusal::UnknownVolume)?;
     state.volume_users(id).next().map_or(Ok(row), |(job, _)| Err(in_use(job)))
 }
@@ -135,6 +140,7 @@ pub(super) fn create(
     let row =
         VolumeRow { id, owner, name, version: 0, manifest: None, bytes: 0, updated_ms: ctx.now_ms };
     state.storage.volumes.insert(id, row);
+    attribution::record(state, ctx, id.0);
     Ok(Outcome::created(id))
 }
 
@@ -173,7 +179,7 @@ pub(super) fn commit(
     Ok(())
 }
 
-pub(super) fn delete(
+pub(crate) fn delete(
     state: &mut State,
     ctx: &mut Context,
     owner: AccountId,
@@ -185,6 +191,7 @@ pub(super) fn delete(
     state.storage.names.remove(&(owner, name));
     state.storage.volumes.remove(&id);
     state.storage.keys.remove(&id);
+    attribution::forget(state, id.0);
     state.storage.deletions.insert(id.0, Deletion { owner, at_ms: ctx.now_ms });
     budgets::release(state, owner, budgets::VOLUME_BYTES);
     queue::ended(state, ctx.now_ms, Retiree::Volume(id));

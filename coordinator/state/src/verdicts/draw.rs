@@ -16,8 +16,11 @@ use crate::{
     context::Context,
     disputes::vote,
     ids::{AccountId, JobId, MachineId},
+    jobs::in_house,
     jobs::members,
+    market::attributes::MachineRows,
     market::attributes::OfferRows,
+    money::Money,
     rows::{
         disputes::{Subject, Verdict},
         jobs::{JobRow, JobState, MemberStatus},
@@ -62,6 +65,9 @@ fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> 
         return true;
     };
     let (outside, members) = (external_candidates(state, ctx.now_ms, row), members(state, row));
+    // No machine of an in-house job is more independent than its members, which are idle now.
+    let (first, second) =
+        if state.is_in_house(job) { (&members, &outside) } else { (&outside, &members) };
     let mut is_complete = segments.len() <= VERIFIERS_PER_BEAT_MAX;
     for &segment in segments.iter().take(VERIFIERS_PER_BEAT_MAX) {
         let (key, subject) = ((job, segment), Subject::Replay(segment));
@@ -96,12 +102,12 @@ fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> 
         let prefers = |players: bool, of: &Candidate| {
             fits(of.machine, of.party) && (!players || state.plays_disputes(of.machine))
         };
-        let tiers = [(true, &outside), (true, &members), (false, &outside), (false, &members)];
+        let tiers = [(true, first), (true, second), (false, first), (false, second)];
         let mut tiers = tiers.into_iter().filter(|(players, _)| !players || state.is_refereed(job));
         let found =
             tiers.find_map(|(players, from)| pick(&mut draw, from, |of| prefers(players, of)));
-        let is_hopeless =
-            (accused.is_some() || eliminated > 0) && !member_may_return(state, job, fits);
+        let is_hopeless = (accused.is_some() || eliminated > 0 || state.is_in_house(job))
+            && !member_may_return(state, job, fits);
         match (found, accused) {
             (Some(verifier), _) => {
                 replay_leases::lease(state, ctx, job, segment, attempt, verifier)
@@ -125,6 +131,9 @@ fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> 
 /// verifier query, each at its cheapest offer, in order of id. If there are too many offers, the
 /// cheapest are scanned, to within a price bucket of about a quarter.
 fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
+    if state.is_in_house(job.id) {
+        return in_house_candidates(state, job);
+    }
     let needs_current_workers =
         job.spec.language().is_some_and(LanguageSpec::needs_current_workers);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
@@ -164,6 +173,27 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
     found.into_values().collect()
 }
 
+/// Returns the other machines that could run an in-house job and that belong to the owners of its members. Busy ones
+/// are returned only if none is idle, and replay when their tasks have ended. The job waits for them only once.
+fn in_house_candidates(state: &State, job: &JobRow) -> Vec<Candidate> {
+    let query = state.custodies.verifier_query(job.id);
+    let machines = in_house::capable(state, job).filter(|row| {
+        job.members.iter().any(|member| member.owner == row.owner)
+            && !job.is_guilty(row.id)
+            && query.is_none_or(|query| MachineRows::of(state, row).suits_tasks(query))
+    });
+    let candidates = machines.map(|row| Candidate {
+        machine: row.id,
+        party: state.party_in(job.id, row.id, row.owner),
+        price_per_hour: Money::ZERO,
+    });
+    let (idle, busy): (Vec<_>, Vec<_>) =
+        candidates.partition(|of| in_house::is_idle(state, of.machine));
+    // A missed deadline opens a dispute about the storage of the segment's inputs.
+    let has_waited = state.disputes.in_job(job.id).next().is_some();
+    if idle.is_empty() && !has_waited { busy } else { idle }
+}
+
 /// Returns the training job's available machines as candidate verifiers, at their agreed prices.
 fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
     job.members
@@ -177,7 +207,7 @@ fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
         })
         .map(|member| Candidate {
             machine: member.machine,
-            party: state.party_of_owner(member.owner),
+            party: state.party_in(job.id, member.machine, member.owner),
             price_per_hour: member.price_per_hour,
         })
         .collect()
@@ -198,7 +228,9 @@ fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
         .flatten()
         .chain(undisclosed.filter_map(|row| row.machine(Side::Challenger)))
         .chain(reducers)
-        .filter_map(|machine| state.machines.get(&machine).map(|row| state.party_of(row)))
+        .filter_map(|machine| {
+            state.machines.get(&machine).map(|row| state.party_in(job, machine, row.owner))
+        })
         .collect()
 }
 
@@ -214,7 +246,7 @@ fn member_may_return(
     state.jobs.get(&job).is_some_and(|row| {
         row.members.iter().any(|member| {
             member.status != MemberStatus::Guilty
-                && fits(member.machine, state.party_of_owner(member.owner))
+                && fits(member.machine, state.party_in(job, member.machine, member.owner))
                 && usable(member.machine)
         })
     })

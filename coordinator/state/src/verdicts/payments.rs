@@ -1,6 +1,7 @@
 //! The payments of a training job, which convert its machines' lease times into money.
 
 use crate::{
+    accounting,
     accounts::keys,
     context::Context,
     effect::{Cause, Reference},
@@ -58,6 +59,7 @@ fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) 
     stakes::add_to_deposit(state, ctx, owner, machine, deposit.at_most(paid));
     let rest = job_holds::pay_from_hold(state, ctx, job, payee, amount.saturating_sub(own), cause);
     let amount = paid.checked_add(rest).unwrap_or(Money::MAX);
+    accounting::assign_pay(state, job, machine, amount);
     pool_fees::on_pay(state, ctx, Payout { machine, payee, amount, deposit }, Earning::Job(job));
     amount
 }

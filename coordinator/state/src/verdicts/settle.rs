@@ -104,7 +104,7 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     let (protected, others): (Vec<_>, Vec<_>) =
         reports.iter().partition(|(machine, _)| state.is_protected(job, *machine));
     let accuracy =
-        majority_accuracy(state, if protected.is_empty() { &others } else { &protected });
+        majority_accuracy(state, job, if protected.is_empty() { &others } else { &protected });
     if accuracy.is_none() && !state.is_refereed(job) {
         let text = "Its verifiers counted different right answers.";
         return close::close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
@@ -120,7 +120,7 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
         last_correct: 0,
         total: 0,
     }));
-    let credits = credit_work(state, ctx, job);
+    let credits = if state.is_in_house(job) { Vec::new() } else { credit_work(state, ctx, job) };
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     row.accuracy = accuracy;
     row.accepted = Some(true);
@@ -146,12 +146,17 @@ fn accuracies(state: &State, job: JobId) -> Vec<(MachineId, Accuracy)> {
 
 /// Returns the accuracy that a strict majority of the verifiers' owners measured. If a single
 /// differing count could end a job unpaid, a buyer would need only one machine to avoid paying.
-fn majority_accuracy(state: &State, reports: &[(MachineId, Accuracy)]) -> Option<Accuracy> {
+fn majority_accuracy(
+    state: &State,
+    job: JobId,
+    reports: &[(MachineId, Accuracy)],
+) -> Option<Accuracy> {
     let owners = |counted: Option<Accuracy>| {
         let selected =
             reports.iter().filter(|(_, of)| counted.is_none_or(|counted| counted == *of));
-        let parties =
-            selected.filter_map(|(machine, _)| Some(state.party_of(state.machines.get(machine)?)));
+        let parties = selected.filter_map(|(machine, _)| {
+            Some(state.party_in(job, *machine, state.machines.get(machine)?.owner))
+        });
         parties.collect::<BTreeSet<AccountId>>().len()
     };
     let all = owners(None);

@@ -29,6 +29,7 @@
 //! events offer.made                               # kinds of the last entry's events, in order
 //! ```
 
+mod access;
 mod admin;
 mod arrays;
 mod assertions;
@@ -421,6 +422,7 @@ fn envelope_options(world: &World, args: &Args<'_>) -> EnvelopeOptions {
         no_commands: args.get("empty").is_some() || world.genesis.is_empty(),
         linked: args.get("linked").is_some(),
         behind_beat: args.get("beat").is_some(),
+        project: args.get("project").unwrap_or_default().to_owned(),
     }
 }
 

@@ -4,6 +4,7 @@
 
 pub mod language;
 pub mod records;
+mod usage;
 
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{beacon, sha256, vrf};
@@ -16,6 +17,7 @@ use matrixai_state::{
 use prost::Message;
 use records::RecordStore;
 use std::collections::BTreeMap;
+use usage::Statements;
 
 /// The ledger time at which every test starts.
 pub const START_MS: u64 = 1_800_000_000_000;
@@ -147,6 +149,7 @@ pub struct EnvelopeOptions {
     pub linked: bool,
     /// Whether the envelope follows a round of the randomness beacon in the same log entry.
     pub behind_beat: bool,
+    pub project: String,
 }
 
 #[derive(Debug)]
@@ -174,6 +177,9 @@ pub struct World {
     /// Whether everything retires at once, and a `Recall` precedes each submitted envelope that names a
     /// retired job.
     pub retires_at_once: bool,
+    /// Whether entries skip the replicas and the checks, which a long run cannot afford after each one.
+    pub is_fast: bool,
+    statements: Statements,
 }
 
 impl World {
@@ -194,6 +200,8 @@ impl World {
             records: RecordStore::default(),
             proofs: BTreeMap::new(),
             retires_at_once: false,
+            is_fast: false,
+            statements: Statements::default(),
             state,
             twin,
             #[cfg(feature = "measure")]
@@ -224,6 +232,7 @@ impl World {
             findings: self.findings.clone(),
             records: self.records.clone(),
             proofs: self.proofs.clone(),
+            statements: self.statements.clone(),
             ..*self
         }
     }
@@ -279,7 +288,12 @@ impl World {
             expires_ms: self
                 .now_ms
                 .wrapping_add_signed(options.expires_in_ms.unwrap_or(LIFE_MS as i64)),
-            payload: v1::Batch { commands, linked: options.linked }.encode_to_vec(),
+            payload: v1::Batch {
+                commands,
+                linked: options.linked,
+                project: options.project.clone(),
+            }
+            .encode_to_vec(),
             signature: vec![0; 64],
         }
         .encode_to_vec()
@@ -294,6 +308,11 @@ impl World {
         }
         .encode_to_vec();
         let index = self.state.index() + 1;
+        if self.is_fast {
+            self.last = self.state.apply(index, &entry);
+            self.statements.add(&self.last);
+            return &self.last;
+        }
         // Cloning makes the twin rebuild its matching engine, which must give the same results.
         if self.twin.orders().next().is_some() {
             self.twin = self.twin.clone();
@@ -311,6 +330,7 @@ impl World {
             panic!("entry {index}: {broken}");
         }
         self.records.observe((&before, &self.state), &entry, &applied);
+        self.statements.add(&applied);
         self.moved +=
             applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
@@ -500,6 +520,7 @@ impl World {
         let mut original = self.state.clone();
         assert_eq!(applied, original.apply(self.state.index() + 1, &next.encode_to_vec()));
         assert_eq!(restored.root(), original.root());
+        self.check_usage();
         self.records.clone().drain(self.state.clone());
     }
 }

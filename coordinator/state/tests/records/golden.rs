@@ -38,6 +38,9 @@ fn records_keep_their_bytes() {
     let large = with_large_job();
     let mut part = large.records.all.last().unwrap().record.clone();
     part.tables.drain(..part.tables.len() - 1);
+    let team = language::world_of(include_str!("../scenarios/member_budgets.txt"));
+    let usage =
+        team.records.all.iter().find(|placed| placed.record.kind() == RecordKind::Usage).unwrap();
     let records = [
         ("array", first(&commands, "secret", RecordKind::Job)),
         ("amendment", first(&commands, "secret", RecordKind::Amendment)),
@@ -47,6 +50,7 @@ fn records_keep_their_bytes() {
         ("volume", first(&volumes, "home", RecordKind::Volume)),
         ("part", part),
         ("machine", machines::retired().records.all[0].record.clone()),
+        ("usage", usage.record.clone()),
     ];
     check("records", RECORDS, &records.map(|(name, record)| line(name, &record)).concat());
 }
@@ -72,6 +76,12 @@ fn recorded_bytes_can_be_opened() {
             "part" => state.array_reports(job, 0).last().unwrap().0 == 2_854,
             "machine" => state.supports_step_sync(MachineId(id)),
             "block" => state.blocks().count() == 1 && matches!(contents[..], [Content::Receipt(_)]),
+            "usage" => {
+                let rows = records::usage(&record).unwrap();
+                rows.iter().any(|(key, sum)| {
+                    (&*key.member, &*key.project, sum.cost) == ("ann", "maps", 2_000_000_000)
+                })
+            }
             other => panic!("the record {other} is unknown"),
         };
         assert!(is_restored, "{name}");

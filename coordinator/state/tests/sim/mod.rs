@@ -323,6 +323,7 @@ impl Sim {
             query: Default::default(),
         };
         let submit = v1::SubmitTraining {
+            in_house: false,
             trust: None,
             name: "digits".into(),
             verifier_query,

@@ -143,8 +143,13 @@ impl StepCluster {
     }
 
     pub fn start_for(mut sim: Sim, machines: u32, spec: v1::TrainingSpec, rental_s: u64) -> Self {
-        sim.step_ms = TICK_MS;
         let job = sim.submit(machines, spec, rental_s);
+        Self::of(sim, job)
+    }
+
+    /// Waits until a submitted job trains.
+    pub fn of(mut sim: Sim, job: JobId) -> Self {
+        sim.step_ms = TICK_MS;
         sim.until("the job trains", |sim| sim.job(job).state == JobState::Training);
         Self {
             sim,

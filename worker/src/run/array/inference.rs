@@ -155,7 +155,8 @@ async fn answer_all(
             let request = TaskParameters::default().request(progress.id, 1);
             let record = start.unwrap_or_else(TaskStart::now).into_record(&request, sealed);
             // The tasks of a batch overlap, so their durations would add up to far more than the work.
-            let record = v1::TaskRecord { ran_us: output.cpu_us / ended, tokens, ..record };
+            let cpu_us = output.cpu_us / ended;
+            let record = v1::TaskRecord { ran_us: cpu_us, cpu_us, tokens, ..record };
             // The receiver is gone only if the lease has ended.
             done.send(record.into()).await.ok();
         }

@@ -27,6 +27,7 @@ use matrixai_protocol::{
 };
 use prost::Message as _;
 use rustix::process::Signal;
+use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 use tokio::{
     sync::mpsc,
@@ -349,7 +350,9 @@ impl<'a> Reporter<'a> {
             .filter(|unreported| !unreported.is_empty())
             .collect();
         let fuel = || ReportedFuel::of(run.clone().zip(all[start..].iter().map(|task| task.fuel)));
+        let is_timed = self.job.env.reports_cpu_time.load(Ordering::Relaxed);
         v1::BlocksDone {
+            cpu_us: all[start..].iter().filter(|_| is_timed).map(|task| task.cpu_us).sum(),
             tokens: all[start..].iter().map(|task| task.tokens).sum(),
             fuel: (self.array.program.work == Work::Wasm).then(|| fuel().into()),
             job: self.array.job.to_vec(),

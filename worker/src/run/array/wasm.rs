@@ -97,7 +97,7 @@ impl WasmLease<'_> {
             // A failed upload fails the lease, because a record that says so would cost the deposit.
             self.job.artifacts.send(&hash, bytes).await.map_err(Failure::internal)?;
         }
-        Ok(v1::TaskRecord { started_us: timed.started_us, ran_us, ..record })
+        Ok(v1::TaskRecord { started_us: timed.started_us, ran_us, cpu_us: ran_us, ..record })
     }
 
     async fn load(&self) -> Result<Arc<WasmJob>, Failure> {

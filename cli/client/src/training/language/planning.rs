@@ -2,6 +2,7 @@
 
 use super::{
     choice::{self, Choice, PredictedTimes},
+    in_house::InHouseTerms,
     options::SyncMode,
     preparation::{LanguageJob, recomputing},
     proposal::SpendingLimits,
@@ -24,7 +25,7 @@ use crate::{
 };
 use crate::{
     encryption::ModelEncryption,
-    market::{EarlierRentals, VerifierQuery},
+    market::{EarlierRentals, VerifierQuery, in_house::refused_twice},
 };
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::{
@@ -92,6 +93,9 @@ impl LanguageJob {
     /// soonest is chosen. Older workers are used only if the others cannot run the job within its
     /// limits, and activations are recomputed only if too few machines could hold them. Planning changes nothing on the cluster.
     ///
+    /// The plan is for the account's own and borrowed machines if the options ask for them, or if they set no spending
+    /// limit and renting is impossible.
+    ///
     /// # Errors
     /// Fails with the name `no_machines` if too few suitable machines are offered or the queries
     /// leave no verifier, and with `total_too_low` if the spending limit does not cover the
@@ -103,6 +107,8 @@ impl LanguageJob {
         options: &RentalOptions,
     ) -> Result<RentalPlan> {
         let mode = requested_mode(self.sync, options)?;
+        options.check_in_house()?;
+        let (signer, may_fall_back) = (buyer, options.may_fall_back());
         self.check_upload_sizes()?;
         options.trust_options().check_training(self.public)?;
         let encryption = ModelEncryption::of(client, buyer, &options.trust_options()).await?;
@@ -136,7 +142,29 @@ impl LanguageJob {
             duration_s: options.duration_s,
             fee_bp: policy.fee_bp,
         };
-        let mut terms = (mode, false, &limits);
+        let in_house = InHouseTerms { client, options, encryption, mode, rules_version };
+        if options.is_in_house() {
+            return self.plan_in_house(&client.in_house_machines(signer).await?, &in_house).await;
+        }
+        let mut rental = self.plan_rental(market, mode, &limits).await;
+        let reserved = rental.as_mut().map(|plan| plan.reserved);
+        let Some((own, obstacle)) = client.fallback(signer, reserved, may_fall_back).await else {
+            return rental;
+        };
+        match self.plan_in_house(&own, &in_house).await {
+            Ok(plan) => Ok(plan.because_of(obstacle)),
+            Err(error) => rental.map_err(|refusal| refused_twice(refusal, &error)),
+        }
+    }
+
+    async fn plan_rental(
+        &self,
+        market: Market<'_>,
+        mode: Option<SyncMode>,
+        limits: &SpendingLimits,
+    ) -> Result<RentalPlan> {
+        let Market { client, rules_version, .. } = market;
+        let mut terms = (mode, false, limits);
         let plan = match self.plan_on(&market, terms).await {
             Err(error) if error.name() == "no_machines" && self.saves_memory(rules_version) => {
                 terms.1 = true;
@@ -188,7 +216,7 @@ impl LanguageJob {
         .with_hint(": omit them, or ask the operator to upgrade the cluster"))
     }
 
-    fn needs_marked_answers(&self) -> bool {
+    pub(super) fn needs_marked_answers(&self) -> bool {
         self.tokens.reward_data().is_some_and(|data| data.rewards().needs_marked_answers())
     }
 
@@ -219,7 +247,7 @@ impl LanguageJob {
         let steps = self.step_planner(
             step_spec.as_ref().map_err(|reason| Error::usage(*reason)),
             work,
-            market,
+            (options, market.rules_version),
         );
         if mode == Some(SyncMode::Step) {
             return market.plan_best(&steps?, None, limits).await;
@@ -254,11 +282,11 @@ impl LanguageJob {
         [lines, plan.summary_lines(self.public)].concat().join("\n")
     }
 
-    fn step_planner<'a>(
+    pub(super) fn step_planner<'a>(
         &self,
         spec: Result<&'a TrainingSpec>,
         work: TrainingCost,
-        &Market { options, rules_version, .. }: &Market<'_>,
+        (options, rules_version): (&RentalOptions, u32),
     ) -> Result<StepPlanner<'a>> {
         if rules_version < STEP_RULES_VERSION {
             return Err(Error::refused(format!(
@@ -507,7 +535,7 @@ fn local_gain(spec: &TrainingSpec) -> Option<f64> {
     Some((*LOCAL_GAIN)? / correction.unwrap_or(1.0))
 }
 
-fn candidate(offered: &OfferedMachine, spec: &TrainingSpec) -> Option<Candidate> {
+pub(super) fn candidate(offered: &OfferedMachine, spec: &TrainingSpec) -> Option<Candidate> {
     let machine = &offered.machine;
     let speed = split_speed(machine)?;
     let has_local_cpu = machine

@@ -5,15 +5,16 @@ use super::{
     choice::{Choice, PredictedTimes},
     estimate::replayed_segments,
     proposal::SpendingLimits,
-    selection::MachineSelection,
+    selection::{Candidate, MachineSelection},
     steps, summary,
 };
 use crate::encryption::ModelEncryption;
 use crate::{
     Error, Result, duration,
     format::{count, short_id, speed},
-    market::{OLDER_WORKER_VOTE, VerifierQuery},
+    market::{OLDER_WORKER_VOTE, RentalObstacle, VerifierQuery, all_of, in_house},
     money::{mai, parse_mai},
+    training::RentalOptions,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
@@ -22,6 +23,8 @@ use matrixai_protocol::spec::TrainingSpec;
 /// `RENTAL_S_MIN` seconds. If the rental expires, the training job ends early.
 const DURATION_FACTOR: u64 = 3;
 const RENTAL_S_MIN: u64 = 600;
+/// An in-house job waits for busy machines rather than take one that is this many times slower than the planned ones.
+const IN_HOUSE_SLOWDOWN_MAX: u64 = 4;
 /// The maximum number of machines that a line of the summary names.
 const NAMED_MAX: usize = 4;
 
@@ -49,6 +52,10 @@ pub struct RentalPlan {
     pub(super) has_older_worker: bool,
     /// The job's key and its trusted owners, if it is encrypted.
     pub(super) encryption: Option<ModelEncryption>,
+    /// For an in-house job, the number of machines that could train or check it.
+    in_house_machines: Option<usize>,
+    /// The reason why the job runs in-house although the user has not asked for that.
+    obstacle: Option<RentalObstacle>,
 }
 
 impl RentalPlan {
@@ -103,7 +110,58 @@ impl RentalPlan {
             selection,
             has_older_worker: false,
             encryption: None,
+            in_house_machines: None,
+            obstacle: None,
         })
+    }
+
+    /// Builds the order of an in-house job, whose machines are among `candidates` and must match `query`.
+    pub(super) fn in_house(
+        Choice { proposal, reason, predicted }: Choice,
+        (query, candidates): (&str, &[Candidate]),
+        options: &RentalOptions,
+    ) -> Self {
+        let (spec, mut selection) = (proposal.spec, proposal.selection);
+        let required_speed = selection.slowest / IN_HOUSE_SLOWDOWN_MAX;
+        let qualifies =
+            |machine: &Candidate| !machine.id.is_empty() && machine.speed >= required_speed;
+        selection.non_members.retain(qualifies);
+        let expected_s = proposal.expected.seconds as u64;
+        let duration_s =
+            in_house::duration_s(expected_s.max(proposal.worst_s as u64), selection.machines);
+        let order = v1::OrderTerms {
+            machines: selection.machines,
+            price_limit: "0".to_owned(),
+            total_limit: "0".to_owned(),
+            duration_s: options.duration_s.unwrap_or(duration_s),
+            start_deadline_s: in_house::WAIT_S,
+            query: all_of(&[query, &format!("speed.fgemm >= {required_speed}")]),
+        };
+        Self {
+            spec,
+            order,
+            expected_s,
+            expected_cost: 0,
+            reserved: 0,
+            predicted,
+            verifiers: options.verifier_query(),
+            reason,
+            selection,
+            has_older_worker: false,
+            encryption: None,
+            in_house_machines: Some(candidates.iter().filter(|machine| qualifies(machine)).count()),
+            obstacle: None,
+        }
+    }
+
+    /// Records why the plan has fallen back to in-house work.
+    pub(super) fn because_of(self, obstacle: RentalObstacle) -> Self {
+        Self { obstacle: Some(obstacle), ..self }
+    }
+
+    /// Returns whether the job runs free of charge on the account's own and borrowed machines.
+    pub const fn is_in_house(&self) -> bool {
+        self.in_house_machines.is_some()
     }
 
     /// Returns the id and the hourly price in minor units of each machine that would train now.
@@ -160,23 +218,58 @@ impl RentalPlan {
         };
         let labels = std::iter::once("Sync").chain(std::iter::repeat(""));
         let reason = labels.zip(&self.reason).map(|(label, text)| summary::line(label, text));
+        if let Some(machines) = self.in_house_machines {
+            return reason.chain(self.in_house_lines(machines, public)).collect();
+        }
         let terms = [
             format!("Time      about {time}; after {rent} the job stops and keeps its {kept}"),
             format!("Cost      about {cost} MAI"),
             format!(
                 "Limit     at most {reserved} MAI, which is reserved; the unused part is refunded"
             ),
-            format!(
-                "Readers   {};",
-                match &self.encryption {
-                    Some(encryption) => encryption.readers_text(),
-                    None if public => "everybody who reaches the cluster".to_owned(),
-                    None => "you, the machines' owners and the coordinators' operators".to_owned(),
-                }
-            ),
+            format!("Readers   {};", self.readers_text(public)),
             "          `train --here` keeps data and model on this machine".to_owned(),
         ];
         reason.chain(work).chain(self.payee_lines()).chain(terms).collect()
+    }
+
+    fn readers_text(&self, public: bool) -> String {
+        match &self.encryption {
+            Some(encryption) if self.is_in_house() => encryption.in_house_readers_text(),
+            Some(encryption) => encryption.readers_text(),
+            None if public => "everybody who reaches the cluster".to_owned(),
+            None => "you, the machines' owners and the coordinators' operators".to_owned(),
+        }
+    }
+
+    /// Describes an in-house job that this many machines could train or check.
+    fn in_house_lines(&self, suitable: usize, public: bool) -> Vec<String> {
+        let Self { selection, order, .. } = self;
+        let named: Vec<String> =
+            selection.members.iter().take(NAMED_MAX).map(|of| short_id(&of.id)).collect();
+        let more = if selection.members.len() > NAMED_MAX { " and others" } else { "" };
+        let [time, longest] = [self.expected_s, order.duration_s].map(duration::format_approx);
+        let lines = [
+            (
+                "Machines",
+                format!(
+                    "up to {} of your own and borrowed ones, preferably {}{more}",
+                    order.machines,
+                    named.join(", ")
+                ),
+            ),
+            ("Checks", in_house::checks_text(suitable).to_owned()),
+            (
+                "Time",
+                format!(
+                    "about {time} once machines are free; after {longest} the job stops and keeps its progress"
+                ),
+            ),
+            ("Cost", "nothing".to_owned()),
+            ("Readers", self.readers_text(public)),
+        ];
+        let note = self.obstacle.map(|obstacle| ("Note", obstacle.explanation()));
+        lines.into_iter().chain(note).map(|(label, text)| summary::line(label, &text)).collect()
     }
 
     /// Describes the machines and the proof of a step-synchronous job.

@@ -60,6 +60,7 @@ impl LanguageJob {
             order: Some(plan.order.clone()),
             vault: readers.vault(),
             trust: None,
+            in_house: plan.is_in_house(),
         };
         match &plan.encryption {
             Some(encryption) => encryption.submit_training(client, buyer, command).await,

@@ -45,6 +45,10 @@ pub struct TableJob {
     pub(super) encryption: Option<ModelEncryption>,
     /// Whether the user has chosen the name.
     pub(super) has_own_name: bool,
+    /// Whether the job runs on the account's own and borrowed machines, for which its order has no price.
+    pub(super) in_house: bool,
+    /// Whether the user has chosen the time limit.
+    pub(super) has_own_duration: bool,
 }
 
 impl TableJob {
@@ -122,7 +126,10 @@ impl TableJob {
     pub fn summary(&self) -> Option<String> {
         let estimate =
             TrainingEstimate { expected_s: self.expected_s, ..TrainingEstimate::default() };
-        self.table.as_ref().map(|table| table.text(&self.order, &self.verifier_query(), &estimate))
+        self.table.as_ref().map(|table| match self.is_in_house() {
+            true => table.in_house_text(&self.in_house_order(), &estimate, None),
+            false => table.text(&self.order, &self.verifier_query(), &estimate),
+        })
     }
 
     /// Returns the conditions for the job's verifiers.
@@ -263,6 +270,8 @@ pub(super) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     TableJob {
         name: name(file),
         has_own_name: file.name.is_some(),
+        in_house: file.order.own_machines,
+        has_own_duration: file.order.duration_s.is_some(),
         public: file.public,
         data,
         spec,
@@ -288,6 +297,8 @@ fn from_dataset(file: &JobFile, dataset: PreparedTable, style: SettingStyle) -> 
     TableJob {
         name: name(file),
         has_own_name: file.name.is_some(),
+        in_house: file.order.own_machines,
+        has_own_duration: file.order.duration_s.is_some(),
         public: file.public,
         data: dataset.bytes,
         spec,

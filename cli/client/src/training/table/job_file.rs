@@ -127,8 +127,12 @@ pub(super) struct OrderSection {
     /// The maximum price per machine, in MAI per hour, as a string so that no digit is lost. The
     /// default spreads `total_limit` over the whole rental.
     pub(super) price_limit: Option<String>,
-    /// The maximum total cost, in MAI, including fees, as a string such as `"1.5"`.
-    pub(super) total_limit: String,
+    /// The maximum total cost, in MAI, including fees, as a string such as `"1.5"`. It is required
+    /// without `own_machines`.
+    pub(super) total_limit: Option<String>,
+    /// Whether to train in-house: free of charge, on the machines that the account owns or borrows.
+    #[serde(default)]
+    pub(super) own_machines: bool,
     /// The maximum rental time, in seconds or as text such as `"2h"`. The default is five times the
     /// estimated training time, between 10 minutes and one day.
     #[serde(default, deserialize_with = "some_time")]

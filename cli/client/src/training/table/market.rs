@@ -189,6 +189,9 @@ impl MarketSnapshot {
     /// Fails with the name `no_machines` if the query excludes every machine that could verify one of
     /// the job's machines.
     pub fn check_verifiers(&self, job: &TableJob) -> Result<()> {
+        if job.is_in_house() {
+            return Ok(());
+        }
         let (spec, order, query) = (convert::spec(&job.spec)?, &job.order, job.verifier_query());
         let members = self.machines(&spec, order);
         // The members of a job verify each other, but a buyer who names verifiers wants those.
@@ -287,7 +290,7 @@ pub(super) async fn avoids_older_workers(client: &Client, signer: &Signer, job: 
 }
 
 /// Predicts a refusal of the job's name or order terms, which does not depend on the market.
-pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> {
+pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms, is_paid: bool) -> Result<()> {
     let (name, reason) = if job_name.is_empty() || text::job_name(job_name, job_name) != job_name {
         ("bad_name", "a job's name has 1 to 64 bytes and no control characters".to_owned())
     } else if order.machines == 0 {
@@ -297,7 +300,7 @@ pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> 
             "too_many_wanted",
             format!("a training job can have at most {ORDER_MACHINES_MAX} machines"),
         )
-    } else if units(&order.price_limit) == 0 || units(&order.total_limit) == 0 {
+    } else if is_paid && (units(&order.price_limit) == 0 || units(&order.total_limit) == 0) {
         ("zero_price", "the spending limit and the hourly price must be above 0".to_owned())
     } else if order.duration_s == 0 {
         ("zero_duration", "the rental must last at least 1 second".to_owned())
@@ -381,7 +384,7 @@ impl Offers {
     }
 }
 
-fn memory_bytes(spec: &TrainingSpec) -> u64 {
+pub(super) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     spec.dataset_bytes.saturating_add(spec.parameters().saturating_mul(PARAMETER_BYTES))
 }
 

@@ -66,7 +66,9 @@ impl TableJobOptions {
                 "machines": rental.machines, "price_limit": rental.price_limit,
                 "duration_s": rental.duration_s, "where": rental.query,
                 "verifiers": rental.verifiers,
-                "total_limit": rental.total_limit.as_deref().unwrap_or(DEFAULT_TOTAL_LIMIT),
+                "own_machines": rental.own_machines,
+                "total_limit": rental.total_limit.as_deref()
+                    .or((!rental.own_machines).then_some(DEFAULT_TOTAL_LIMIT)),
             })),
         });
         serde_json::from_value(file).map_err(|error| {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The maximum number of machines that the summary lists.
-const NAMED_MAX: usize = 8;
+pub(super) const NAMED_MAX: usize = 8;
 
 /// The expected machines, time and cost of a table's training job.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ pub struct PlannedMachine {
 
 impl TableJob {
     /// Predicts what submitting this job would do. Without a market, the plan has only the table, a
-    /// rough time and the spending limit.
+    /// rough time and the spending limit. [`Self::plan_on`] also finds the machines of an in-house job.
     ///
     /// # Errors
     /// Fails if the specification is invalid, or if the data is a plain file of integers, which
@@ -65,8 +65,11 @@ impl TableJob {
                  `job explain` shows why it waits",
             )
         })?;
+        if self.is_in_house() {
+            return self.plan_in_house(None);
+        }
         let (spec, order) = (convert::spec(&self.spec)?, &self.order);
-        let refusal = market::check_terms(&self.name, order)
+        let refusal = market::check_terms(&self.name, order, true)
             .and_then(|()| market.map_or(Ok(()), |market| market.check_verifiers(self)))
             .and_then(|()| market.map_or(Ok(()), |market| market.check(&spec, order)))
             .err();

@@ -31,7 +31,16 @@ pub(super) fn order(file: &JobFile, expected_s: u64) -> Result<v1::OrderTerms> {
     let duration_s = order
         .duration_s
         .unwrap_or_else(|| (DURATION_MARGIN * expected_s).clamp(MIN_DURATION_S, DAY_S));
-    let total = money::parse_mai(&order.total_limit)?;
+    let total = match (&order.total_limit, order.own_machines) {
+        (Some(total), false) => money::parse_mai(total)?,
+        (None, true) if order.price_limit.is_none() => 0,
+        (None, false) => {
+            return Err(Error::usage(
+                "[order] has no `total_limit`: set the most that the job may cost, or `own_machines = true`",
+            ));
+        }
+        (_, true) => return Err(crate::training::options::spending_limit_refusal()),
+    };
     let price = match &order.price_limit {
         Some(price) => money::parse_mai(price)?,
         // The default price limit spreads the total over the whole rental, leaving a tenth for the

@@ -70,8 +70,9 @@ impl TableJob {
             .with_names(self.encryption.as_ref().map(|of| of.cipher.clone()).unwrap_or_default());
         let readers = Readers::of_training(client, self.public).await?;
         Uploader { client, signer, readers }.put(&self.data).await?;
-        let mut order = self.order.clone();
-        if market::avoids_older_workers(client, signer, self).await {
+        let in_house = self.is_in_house();
+        let mut order = if in_house { self.in_house_order() } else { self.order.clone() };
+        if !in_house && market::avoids_older_workers(client, signer, self).await {
             order.query = all_of(&[order.query.as_str(), PLAYS_DISPUTES]);
         }
         let command = v1::SubmitTraining {
@@ -81,6 +82,7 @@ impl TableJob {
             order: Some(order),
             vault: readers.vault(),
             trust: None,
+            in_house,
         };
         match &self.encryption {
             Some(encryption) => encryption.submit_training(client, signer, command).await,

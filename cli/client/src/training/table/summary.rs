@@ -58,6 +58,24 @@ impl Summary {
         line("limit", &format!("{total} MAI at most, for machines of up to {price} MAI an hour"));
         lines.join("\n")
     }
+
+    /// Works like [`Self::text`] for an in-house job. `checks` describes its checks, if its machines are known.
+    pub(super) fn in_house_text(
+        &self,
+        order: &v1::OrderTerms,
+        estimate: &TrainingEstimate,
+        checks: Option<&str>,
+    ) -> String {
+        let mut lines = self.lines.clone();
+        let mut line = |head: &str, text: &str| lines.push(labelled_line(head, text));
+        line("machines", &format!("up to {} of your own and borrowed ones", order.machines));
+        estimate.machines.iter().for_each(|machine| line("", machine));
+        checks.into_iter().for_each(|checks| line("checks", checks));
+        let [expected, longest] = [estimate.expected_s, order.duration_s].map(format_approx);
+        line("time", &format!("about {expected} once machines are free, {longest} at most"));
+        line("cost", "nothing");
+        lines.join("\n")
+    }
 }
 
 fn labelled_line(head: &str, text: &str) -> String {

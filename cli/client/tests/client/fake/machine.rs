@@ -140,6 +140,18 @@ impl Machine {
         self
     }
 
+    /// Withdraws the machine's offer, so that only its owner and borrowers can use it.
+    pub(crate) fn unoffered(mut self) -> Self {
+        "withdrawn".clone_into(&mut self.offer.status);
+        self
+    }
+
+    /// Sets the machine's status. One that is "rented" without an agreement is busy with a training.
+    pub(crate) fn status(mut self, status: &str) -> Self {
+        status.clone_into(&mut self.machine.status);
+        self
+    }
+
     pub(super) fn is_buyers(&self) -> bool {
         self.machine.owner == id(BUYER)
     }

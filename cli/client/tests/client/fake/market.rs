@@ -2,6 +2,7 @@
 
 use super::{BUYER, FakeCluster, Machine, history::History, id, name, wire};
 use matrixai_client::v1::{self, command::Kind};
+use matrixai_protocol::array::Work;
 use matrixai_state::{
     market::{listing::PAGE_MAX, query::Query},
     rules,
@@ -19,6 +20,10 @@ pub(crate) struct Market {
     machines: Vec<Machine>,
     /// The balance of each account, by its name.
     balances: BTreeMap<String, String>,
+    /// The loans to the buyer.
+    loans: Vec<v1::Loan>,
+    /// The buyer's key as a member of its account, if it is a delegated one.
+    member: Option<v1::Member>,
     history: History,
     status: v1::GetStatusReply,
     policy: v1::GetPolicyReply,
@@ -40,6 +45,8 @@ impl Market {
         let market = Self {
             machines: machines.into_iter().collect(),
             balances: BTreeMap::new(),
+            loans: Vec::new(),
+            member: None,
             history: History::default(),
             status,
             policy: v1::GetPolicyReply { fee_bp: 100, ..Default::default() },
@@ -54,6 +61,19 @@ impl Market {
     /// Opens an account with a balance in MAI, or replaces its balance.
     pub(crate) fn account(mut self, name: &str, balance: &str) -> Self {
         self.balances.insert(name.to_owned(), wire(balance));
+        self
+    }
+
+    /// Lets an owner lend its machines to the buyer, who may not have accepted them yet.
+    pub(crate) fn loan(mut self, lender: &str, accepted: bool) -> Self {
+        let (owner, user) = (id(lender), id(BUYER));
+        self.loans.push(v1::Loan { owner, user, weight: 1, accepted, ..Default::default() });
+        self
+    }
+
+    /// Makes the buyer's key a delegated one, with this much of its daily budget left in MAI.
+    pub(crate) fn delegated_key(mut self, available: &str) -> Self {
+        self.member = Some(v1::Member { available_today: wire(available), ..Default::default() });
         self
     }
 
@@ -117,6 +137,10 @@ impl Market {
             "Cluster/GetStatus" => self.status.encode_to_vec(),
             "Cluster/GetPolicy" => self.policy.encode_to_vec(),
             "Accounts/GetAccount" => self.get_account(&decode(request))?.encode_to_vec(),
+            "Accounts/ListLoans" => {
+                v1::ListLoansReply { borrowed: self.loans.clone(), ..Default::default() }
+                    .encode_to_vec()
+            }
             "Market/SearchOffers" => self.search_offers(&decode(request))?.encode_to_vec(),
             "Market/ListMachines" => self.list_machines(&decode(request)).encode_to_vec(),
             "Jobs/ListJobs" => self.history.list_jobs(decode(request)).encode_to_vec(),
@@ -138,7 +162,8 @@ impl Market {
         let name =
             if request.account.len() == 32 { BUYER.to_owned() } else { name(&request.account) };
         let balance = self.balances.get(&name).ok_or_else(|| Status::not_found("no account"))?;
-        Ok(v1::Account { id: id(&name), balance: balance.clone(), ..Default::default() })
+        let member = self.member.clone().filter(|_| request.account.len() == 32);
+        Ok(v1::Account { id: id(&name), balance: balance.clone(), member, ..Default::default() })
     }
 
     /// Lists each machine's cheapest matching offer, like `State::search`.
@@ -208,8 +233,27 @@ impl Market {
         Ok(v1::FindIdReply { ids: found.take(2).cloned().collect() })
     }
 
-    /// Answers for a buyer without machines, because the fake has no scheduler.
+    /// Lists the buyer's own and borrowed machines that could serve a model. Any other job gets the answer for a buyer
+    /// without machines, because the fake has no scheduler.
     fn plan_arrays(&self, request: &v1::PlanArraysRequest) -> v1::PlanArraysReply {
+        if let [job] = &request.arrays[..]
+            && job.program.as_ref().and_then(v1::Program::work) == Some(Work::Serving)
+        {
+            let query = Query::parse(&job.query).unwrap();
+            let is_lent = |of: &Machine| {
+                self.loans.iter().any(|loan| loan.accepted && loan.owner == of.machine.owner)
+            };
+            let usable = self.machines.iter().filter(|of| {
+                (of.is_buyers() || is_lent(of)) && of.machine.status == "idle" && query.accepts(*of)
+            });
+            let places = usable.map(|of| v1::Place {
+                machine: of.machine.id.clone(),
+                at_once: 1,
+                idle: true,
+            });
+            let plan = v1::ExplainArrayReply { places: places.collect(), ..Default::default() };
+            return v1::PlanArraysReply { plans: vec![plan], refusal: None };
+        }
         assert!(
             !self.machines.iter().any(Machine::is_buyers),
             "the buyer owns a machine, so the test must answer Jobs/PlanArrays itself"

@@ -173,13 +173,14 @@ pub(super) async fn content(
 }
 
 pub(super) fn timeline(job: &v1::Job) -> Html {
-    definition_list(&[
-        ("Job", &components::full_id(&job.id)),
-        ("Owner", &components::account_link(&job.owner)),
-        ("Submitted", &timestamp(job.submitted_ms)),
-        ("Started", &timestamp(job.matched_ms)),
-        ("Finished", &timestamp(job.closed_ms)),
-    ])
+    super::identity::identity_list(
+        job,
+        &[
+            ("Submitted", &timestamp(job.submitted_ms)),
+            ("Started", &timestamp(job.matched_ms)),
+            ("Finished", &timestamp(job.closed_ms)),
+        ],
+    )
 }
 
 /// Returns the run time of the reported tasks, plus the whole seconds that machines have worked

@@ -45,10 +45,17 @@ fn checks(job: ModelJob<'_>) -> Html {
             units::percent_e6(share_e6)
         ),
     };
-    let explanation = format!(
-        "{sampling} A machine of another owner recomputes each sampled answer, which stays \
-         unchecked if no such machine is available."
-    );
+    let explanation = match job.is_checked_in_house() {
+        true => {
+            "The job runs on the organisation's own machines, which recompute a sample of each \
+                 other's answers. They are not independent, so this finds only faulty hardware."
+                .to_owned()
+        }
+        false => format!(
+            "{sampling} A machine of another owner recomputes each sampled answer, which stays \
+             unchecked if no such machine is available."
+        ),
+    };
     card("checks", "Checks", &stack([definition_list(&rows), note(&explanation)]))
 }
 

@@ -24,16 +24,25 @@ pub(super) fn work(spec: &v1::TrainingSpec) -> String {
 }
 
 /// Describes how far the verification is.
-pub(super) fn verified(state: &v1::StepState, spec: &v1::TrainingSpec) -> String {
-    let segments = units::count(spec.rounds, "segment");
-    let verified = format!("{} of {segments} verified", state.verified_rounds);
+pub(super) fn verified(
+    state: &v1::StepState,
+    spec: &v1::TrainingSpec,
+    is_in_house: bool,
+) -> String {
+    let (segments, passed) = (units::count(spec.rounds, "segment"), passed(is_in_house));
+    let verified = format!("{} of {segments} {passed}", state.verified_rounds);
     match state.rollbacks {
         0 => verified,
         rollbacks => format!(
-            "{verified}, after {} to a verified checkpoint",
+            "{verified}, after {} to a {passed} checkpoint",
             units::count(rollbacks, "rollback")
         ),
     }
+}
+
+/// Returns the word for a segment that has passed its checks.
+const fn passed(is_in_house: bool) -> &'static str {
+    if is_in_house { "checked" } else { "verified" }
 }
 
 /// Renders the verdict and the latest checks.
@@ -66,15 +75,19 @@ pub(super) fn proof(job: &v1::Job, state: &v1::StepState, spec: &v1::TrainingSpe
         ("Checked by", false),
     ];
     let recomputed = format!(
-        "{} of {} in verified segments",
+        "{} of {} in {} segments",
         units::percent(state.checked_tokens, state.tokens),
-        units::count(state.tokens, "token")
+        units::count(state.tokens, "token"),
+        passed(job.in_house)
     );
     stack([
-        note(
-            &"While the training runs, a machine of another owner recomputes each machine's share \
-              of randomly sampled steps and compares the results bit for bit.",
-        ),
+        note(&match job.in_house {
+            true => super::in_house::CHECKS,
+            false => {
+                "While the training runs, a machine of another owner recomputes each \
+                      machine's share of randomly sampled steps and compares the results bit for bit."
+            }
+        }),
         definition_list(&[
             ("Verdict", &verdict),
             ("Recomputed", &recomputed),

@@ -1,12 +1,12 @@
 //! The page of a training job: its metrics, the payment to each machine and, in a collapsed
 //! section, the proof of training.
 
-use super::{curves, language, objective, steps};
+use super::{curves, in_house, language, objective, steps};
 use crate::{
     chart,
     components::{
-        self, account_link, badge, card, collapsible, definition_list, full_id, machine_link, note,
-        short_id, stack, stat_cards, table, timestamp, two_columns,
+        self, badge, card, collapsible, definition_list, full_id, machine_link, note, short_id,
+        stack, stat_cards, table, timestamp, two_columns,
     },
     evaluation::Evaluation,
     html::{Html, Render, html},
@@ -54,7 +54,7 @@ pub(super) fn content(
             (None, None) if job.state == "settled" => (
                 "Training accuracy",
                 accuracy(job),
-                "on a sample of the training rows; no validation accuracy was verified".to_owned(),
+                "on a sample of the training rows; no validation accuracy was measured".to_owned(),
             ),
             (None, None) => (
                 "Training accuracy",
@@ -63,6 +63,7 @@ pub(super) fn content(
             ),
         };
     let (cost, amount, breakdown) = match job.closed_ms {
+        _ if job.in_house => ("Cost", "free".to_owned(), "on own and borrowed machines".to_owned()),
         0 => ("Reserved", units::mai(&escrow.held), "unused funds are refunded".to_owned()),
         _ => {
             let cost = money::units(&escrow.paid).saturating_add(money::units(&escrow.fees));
@@ -86,7 +87,7 @@ pub(super) fn content(
             components::progress("Steps done", summary.steps_done.into(), summary.steps.into()),
             "Steps",
             format!("{} of {}", summary.steps_done, summary.steps),
-            steps::verified(state, &spec),
+            steps::verified(state, &spec, job.in_house),
         ),
         None => {
             let each = u64::from(spec.virtual_workers);
@@ -112,6 +113,10 @@ pub(super) fn content(
         Some(state) => (steps::proof(job, state, &spec), "Latest checkpoints"),
         None => (proof(job), "Checkpoints of the latest rounds"),
     };
+    let (shares_title, checks_title) = match job.in_house {
+        true => ("Machines", "Checks"),
+        false => ("Who was paid what, and why", "Verification"),
+    };
     let checked = stack([
         card("proof", "Proof", &proof),
         two_columns(
@@ -119,7 +124,7 @@ pub(super) fn content(
             &card("times", "Timeline", &timeline(job)),
         ),
         card("rounds", checkpoints_title, &rounds(job)),
-        note(&html("<a href=\"/check\">Verify the job's receipt in your browser</a>", &[])),
+        note(&html("<a href=\"/check\">Check the job's receipt in your browser</a>", &[])),
     ]);
     stack([
         if job.closed_ms == 0 { bar } else { Html::default() },
@@ -132,8 +137,8 @@ pub(super) fn content(
             _ => curves::cards(job, live, evaluation),
         },
         activity.map(|summary| language::activity(job, summary)).unwrap_or_default(),
-        card("shares", "Who was paid what, and why", &shares(job)),
-        collapsible("checked", "Verification", &checked),
+        card("shares", shares_title, &shares(job)),
+        collapsible("checked", checks_title, &checked),
     ])
 }
 
@@ -211,7 +216,7 @@ fn shares(job: &v1::Job) -> Html {
         ("Paid", true),
     ];
     stack([
-        note(&assignment),
+        note(&if job.in_house { in_house::SHARES } else { assignment }),
         chart::shares(&job.shares),
         table(
             "Machines",
@@ -269,10 +274,13 @@ fn proof(job: &v1::Job) -> Html {
         ("Model", &full_id(&job.model)),
     ]);
     stack([
-        note(
-            &"Another machine recomputes randomly sampled segments of the training and compares \
-              the results bit for bit.",
-        ),
+        note(&match job.in_house {
+            true => in_house::CHECKS,
+            false => {
+                "Another machine recomputes randomly sampled segments of the training and \
+                      compares the results bit for bit."
+            }
+        }),
         summary,
         replays,
     ])
@@ -337,14 +345,15 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
 }
 
 fn timeline(job: &v1::Job) -> Html {
-    definition_list(&[
-        ("Job", &full_id(&job.id)),
-        ("Owner", &account_link(&job.owner)),
-        ("Submitted", &timestamp(job.submitted_ms)),
-        ("Matched", &timestamp(job.matched_ms)),
-        ("Finished", &timestamp(job.closed_ms)),
-        ("Beacon", &full_id(&job.beacon)),
-    ])
+    super::identity::identity_list(
+        job,
+        &[
+            ("Submitted", &timestamp(job.submitted_ms)),
+            ("Matched", &timestamp(job.matched_ms)),
+            ("Finished", &timestamp(job.closed_ms)),
+            ("Beacon", &full_id(&job.beacon)),
+        ],
+    )
 }
 
 fn rounds(job: &v1::Job) -> Html {

@@ -175,6 +175,7 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
         query: Query::parse(query).unwrap(),
     };
     let submit = SubmitTraining {
+        in_house: false,
         name: "j".into(),
         spec,
         order,

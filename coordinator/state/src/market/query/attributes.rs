@@ -152,6 +152,8 @@ attributes! {
         Encryption = "encryption",
         /// Whether the machine's worker has the reward `number` that honours marked answers: `yes` or `no`.
         MarkedAnswers = "marked_answers",
+        /// Whether the worker supports delegated keys: `yes` or `no`.
+        DelegatedKeys = "delegated_keys",
     }
 }
 

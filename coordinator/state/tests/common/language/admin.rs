@@ -118,7 +118,8 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
             amount: args.money("amount", "0"),
             reference: reference(args),
         }),
-        other => panic!("{}: there is no action {other:?}", args.location),
+        other => super::access::action(world, other, args)
+            .unwrap_or_else(|| panic!("{}: there is no action {other:?}", args.location)),
     }
 }
 

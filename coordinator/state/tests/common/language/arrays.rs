@@ -153,7 +153,11 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             held: name == "hold_job",
         }),
         "lend" => Kind::LendMachines(v1::LendMachines {
-            to: world.account(args.required("to")).0.to_vec(),
+            to_all: args.required("to") == "all",
+            to: args
+                .get("to")
+                .filter(|to| *to != "all")
+                .map_or_else(Vec::new, |to| world.account(to).0.into()),
             weight: args.number("weight", 1) as u32,
             cores_max: args.number("cores", 0) as u32,
             hours_max: args.number("hours", 0) as u32,
@@ -169,6 +173,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let count = args.number("count", lease.end.saturating_sub(first).into()) as u32;
             let root = verification::root(world, (JobId(job), signer), (first, count), args);
             Kind::BlocksDone(v1::BlocksDone {
+                cpu_us: args.number("cpu_us", 0),
                 tokens: args.number("tokens", 0),
                 fuel: super::reruns::fuel(first, count, args),
                 job: job.to_vec(),
@@ -292,6 +297,7 @@ fn custody(args: &Args<'_>) -> Option<v1::Custody> {
 /// `model=Tesla_T4 gpu_mib=15360` describes its GPUs.
 fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
+        delegated_keys: true,
         decoder_features: args.get("decoder_features") == Some("yes"),
         streams: args.get("streams").is_some(),
         models_on_gpu: args.get("device") == Some("cuda"),

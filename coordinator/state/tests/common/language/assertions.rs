@@ -18,6 +18,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
     let args = Args::new(rest, place);
     let mut fields: BTreeMap<&str, String> = BTreeMap::new();
     match kind {
+        "member" | "usage" => fields = super::access::fields(world, kind, name, &args),
         "account" => {
             let row = world
                 .state

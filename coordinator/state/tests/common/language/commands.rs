@@ -107,6 +107,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         }),
         "withdraw" => Kind::WithdrawOffer(v1::WithdrawOffer { offer: id("offer") }),
         "submit" => Kind::SubmitTraining(v1::SubmitTraining {
+            in_house: args.get("in_house").is_some(),
             trust: super::storage::trust(world, args),
             name: "j".repeat(args.number("name_bytes", 3) as usize),
             verifier_query: arrays::verifier_query(world, args),
@@ -222,6 +223,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             .or_else(|| blocks::command(world, signer, other, args))
             .or_else(|| verification::command(world, signer, other, args))
             .or_else(|| super::disputes::command(world, signer, other, args))
+            .or_else(|| super::access::command(world, other, args))
             .or_else(|| pools::command(world, other, args))
             .or_else(|| super::storage::command(world, other, args))
             .or_else(|| super::records::command(world, other, args))

@@ -1,0 +1,116 @@
+//! The operator's commands about the people who have signed on. They work while the service runs.
+
+pub use crate::store::{Membership, Person};
+
+use crate::{Settings, ledger, refusal, sso::Team, store::Store};
+use matrixai_client::{
+    Client, Error, Result,
+    v1::{self, command::Kind},
+};
+
+/// The result of an erasure.
+#[derive(Debug, Default)]
+pub struct Erased {
+    /// The person's label, unless only subscriptions of an address were found.
+    pub label: Option<String>,
+    pub subscriptions: usize,
+    /// The teams in which the person's member was revoked.
+    pub revoked: Vec<String>,
+    /// The teams that are no longer configured, so that the portal has no key to revoke the member.
+    pub not_revoked: Vec<String>,
+}
+
+/// Lists the people in order of name.
+///
+/// # Errors
+/// Fails if the database cannot be read.
+pub fn list(settings: &Settings) -> Result<Vec<Person>> {
+    Store::open_existing(&settings.data)?.people()
+}
+
+/// Revokes a person's members, and then deletes all that the portal stores about the person.
+/// `person` is a label, a name or an e-mail address.
+///
+/// # Errors
+/// Fails if nobody or several people match. Nothing is deleted if a revocation fails.
+pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<Erased> {
+    let (store, client) = open(settings, client)?;
+    let Some(found) = find(&store, person)? else {
+        return match store.erase(None, &[person])? {
+            0 => Err(unknown(person)),
+            subscriptions => Ok(Erased { subscriptions, ..Erased::default() }),
+        };
+    };
+    let mut erased = Erased::default();
+    for Membership { account, team } in found.memberships {
+        if ledger::member(&client, &account, &found.label).await?.0.is_none() {
+            continue;
+        }
+        let configured = match settings.teams.iter().find(|rule| rule.name == team) {
+            Some(rule) => Some(Team::load(&client, rule).await?),
+            None => None,
+        };
+        let Some(Team { signer, .. }) = configured.filter(|of| of.account == account) else {
+            erased.not_revoked.push(team);
+            continue;
+        };
+        let revocation = v1::RevokeAccess { name: found.label.clone(), keeps_members: false };
+        client.submit_one(&signer, Kind::RevokeAccess(revocation)).await?;
+        erased.revoked.push(team);
+    }
+    let subscriptions = store.erase(Some(&found.label), &[&found.email])?;
+    Ok(Erased { label: Some(found.label), subscriptions, ..erased })
+}
+
+/// Lets one person, or everybody, sign on again to the teams that have revoked them. Returns each
+/// label with such a team.
+///
+/// # Errors
+/// Fails if nobody or several people match, or if the cluster is unreachable.
+pub async fn readmit(
+    settings: &Settings,
+    client: Client,
+    person: Option<&str>,
+) -> Result<Vec<(String, String)>> {
+    let (store, client) = open(settings, client)?;
+    let people = match person {
+        Some(person) => vec![find(&store, person)?.ok_or_else(|| unknown(person))?],
+        None => store.people()?,
+    };
+    let mut readmitted = Vec::new();
+    for Person { label, memberships, .. } in people {
+        for Membership { account, team } in memberships {
+            if ledger::member(&client, &account, &label).await?.0.is_none() {
+                store.remove_membership(&label, &account)?;
+                readmitted.push((label.clone(), team));
+            }
+        }
+    }
+    Ok(readmitted)
+}
+
+fn open(settings: &Settings, client: Client) -> Result<(Store, Client)> {
+    let store = Store::open_existing(&settings.data)?;
+    store.bind_to(&client.cluster_id())?;
+    Ok((store, crate::service::with_reader(settings, client)?))
+}
+
+fn find(store: &Store, person: &str) -> Result<Option<Person>> {
+    let mut found = store.find_people(person)?;
+    if found.len() > 1 {
+        let labels: Vec<&str> = found.iter().map(|of| of.label.as_str()).collect();
+        return Err(Error::usage(format!(
+            "several people match {person:?}: name one of {}",
+            labels.join(", ")
+        )));
+    }
+    Ok(found.pop())
+}
+
+fn unknown(person: &str) -> Error {
+    refusal(
+        "unknown_person",
+        format!("the portal knows nobody with the label, name or address {person:?}"),
+    )
+    .with_hint(": `matrixai portal people` lists them")
+}

@@ -1,0 +1,113 @@
+//! Starts the portal's two halves and its HTTP server.
+
+use crate::{
+    Settings, http,
+    notify::Notifications,
+    shared::{PortalLog, Shared},
+    sso::SignOn,
+    store::{Store, private_file},
+};
+use actix_web::dev::Server;
+use matrixai_client::{Client, Error, Result, keys};
+use matrixai_transport::WebCertificate;
+use std::{
+    fmt,
+    fs::File,
+    net::{SocketAddr, TcpListener},
+    sync::Arc,
+};
+
+/// A portal that has claimed its directory and its port.
+pub struct Portal {
+    /// The URL at which users reach the portal.
+    pub url: String,
+    pub address: SocketAddr,
+    server: Server,
+    _lock: File,
+}
+
+impl Portal {
+    /// Checks the teams' keys, and starts to listen and to send notifications.
+    ///
+    /// # Errors
+    /// Fails if a file, a key or the address is unusable, or if another portal uses the directory.
+    pub async fn start(settings: &Settings, client: Client, log: PortalLog) -> Result<Self> {
+        let store = Store::open(&settings.data)?;
+        let lock = private_file(&settings.data.join("lock"))
+            .map_err(|error| Error::local("lock the data directory", error))?;
+        lock.try_lock().map_err(|_| {
+            Error::refused(format!("another portal is running with {}", settings.data.display()))
+                .named("already_running")
+        })?;
+        store.bind_to(&client.cluster_id())?;
+        let unusable = |error| Error::local(&format!("listen at {}", settings.listen), error);
+        let listener = TcpListener::bind(&settings.listen).map_err(unusable)?;
+        let address = listener.local_addr().map_err(unusable)?;
+        let tls = tls(settings)?;
+        let url = match &settings.public_url {
+            Some(url) => url.clone(),
+            None if address.ip().is_loopback() && tls.is_none() => format!("http://{address}"),
+            None => {
+                return Err(Error::usage(
+                    "the portal needs the setting public_url, which is the URL at which users reach it",
+                ));
+            }
+        };
+        if tls.is_none() && !address.ip().is_loopback() {
+            log(
+                "The portal's connections are not encrypted. Set tls_cert and tls_key, unless a reverse proxy with TLS is its only client.",
+            );
+        }
+        let client = with_reader(settings, client)?;
+        // In a closed network, a portal without a member's key would start and then fail at every request.
+        client.policy().await?;
+        let shared = Arc::new(Shared { client, store, url: url.clone(), log });
+        let sign_on = match &settings.sso {
+            Some(sso) => Some(SignOn::new(Arc::clone(&shared), sso, &settings.teams).await?),
+            None => None,
+        };
+        let notifications = Notifications::start(Arc::clone(&shared), settings)?;
+        let server =
+            http::serve((listener, tls), http::Handlers { shared, sign_on, notifications })
+                .map_err(unusable)?;
+        Ok(Self { url, address, server, _lock: lock })
+    }
+
+    /// Answers requests until `stop` completes. A delivery that is under way may be repeated after a restart.
+    ///
+    /// # Errors
+    /// Fails if the server's threads cannot be started.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<()> {
+        let (handle, mut server) = (self.server.handle(), self.server);
+        let ended = tokio::select! {
+            ended = &mut server => ended,
+            () = stop => tokio::join!(server, handle.stop(true)).0,
+        };
+        ended.map_err(|error| Error::local("serve the portal", error))
+    }
+}
+
+impl fmt::Debug for Portal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Portal").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// Lets the client read a closed network with the configured key, or else with the first team's.
+pub(crate) fn with_reader(settings: &Settings, client: Client) -> Result<Client> {
+    let team_key = settings.teams.first().map(|rule| &rule.key_file);
+    Ok(match settings.reader_key_file.as_ref().or(team_key) {
+        Some(file) => client.with_reader(&keys::read(file)?),
+        None => client,
+    })
+}
+
+fn tls(settings: &Settings) -> Result<Option<rustls::ServerConfig>> {
+    let Some((chain, key)) = settings.tls_cert.as_ref().zip(settings.tls_key.as_ref()) else {
+        return Ok(None);
+    };
+    let unusable = |error| Error::local("use the TLS files", error);
+    let certificate = WebCertificate::read(chain, key).map_err(unusable)?;
+    tokio::spawn(Arc::clone(&certificate).watch());
+    certificate.server_config().map(Some).map_err(unusable)
+}
