@@ -51,7 +51,7 @@ def test_pairs_select_dpo(cluster: Cluster, model: Path, tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("data", "options", "reason"),
     [
-        (PROMPTS, {"reward": "exact"}, "pass budget or here"),
+        (PROMPTS, {"reward": "exact"}, "pass budget, own_machines"),
         (PROMPTS, {"here": True, "rewards": ["exact"]}, "no option 'rewards'"),
         (PROMPTS, {"here": True, "reward": "command:exit 3"}, "failed on every prompt"),
         (PROMPTS, {"here": True, "reward": len}, "a name or a path"),

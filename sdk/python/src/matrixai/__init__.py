@@ -27,6 +27,7 @@ from ._pools import Pool, PoolMember, Pools
 from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
 from ._storage import Storage, StoredItem, Volume
+from ._teams import Member, Usage, UsageColumn, UsageRow
 from ._training import Evaluation, Examples, TrainedModel, TrainingOptions
 
 __all__ = [
@@ -50,6 +51,7 @@ __all__ = [
     "LocalError",
     "MachineOptions",
     "MatrixAIError",
+    "Member",
     "Money",
     "OutcomeUnknown",
     "Pool",
@@ -69,7 +71,10 @@ __all__ = [
     "TrainingOptions",
     "Unreachable",
     "UnsafeResult",
+    "Usage",
+    "UsageColumn",
     "UsageError",
+    "UsageRow",
     "Verification",
     "Volume",
 ]

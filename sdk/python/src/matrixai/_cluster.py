@@ -7,10 +7,11 @@ import os
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
+from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _batch, _infer_options, _map, _options, _program, _storage, _training
+from . import _batch, _infer_options, _map, _options, _program, _storage, _teams, _training
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
@@ -21,6 +22,7 @@ from ._options import Duration, FilePath, JobOptions, Money
 from ._pools import Pools
 from ._rent import Rent, rented
 from ._storage import Storage, Volume
+from ._teams import Member, Usage, UsageColumn
 from ._training import Examples, TrainedModel, TrainingOptions
 
 if TYPE_CHECKING:
@@ -39,8 +41,10 @@ class Cluster:
 
     Args:
         address: `host:port` of coordinators, as a list or separated by commas.
-        key: The account's key file.
+        key: The key file of the account, or of one of its members.
         tls_ca: The cluster's certificate authority (PEM).
+        project: The public name under which usage reports list this client's jobs, rentals and purchases. The default
+            is `MATRIXAI_PROJECT`.
         program: The path of the `matrixai` program. The default is `MATRIXAI_BIN`, else the program that was
             installed from the same wheel as this package, else `matrixai` in PATH.
 
@@ -54,12 +58,15 @@ class Cluster:
         key: FilePath | None = None,
         *,
         tls_ca: FilePath | None = None,
+        project: str | None = None,
         program: FilePath | None = None,
     ) -> None:
         files = {"key": key, "tls-ca": tls_ca}
         options = [f"--{name}={os.path.abspath(path)}" for name, path in files.items() if path is not None]
         if address is not None:
             options.append(f"--cluster={address if isinstance(address, str) else ','.join(address)}")
+        if project is not None:
+            options.append(f"--project={project}")
         self._program = _program.Program(_program.find(program), tuple(options))
 
     @property
@@ -115,6 +122,34 @@ class Cluster:
         args += ["--", *words] if words else []
         submitted = self._program.ask(*args, stdin=lines, secrets=_options.secret_values(options), remarks=True)
         return Job(submitted["job"], self._program, bool(options.get("require_check")))
+
+    def members(self) -> dict[str, Member]:
+        """Returns the account's members by name. `matrixai access` adds and revokes them."""
+        return _teams.members(self._program)
+
+    def usage(
+        self,
+        by: UsageColumn | Sequence[UsageColumn] = "member",
+        start: date | str | None = None,
+        end: date | str | None = None,
+        *,
+        member: str | None = None,
+        project: str | None = None,
+    ) -> Usage:
+        """Returns the computing time, storage and money that the account's jobs have used, including free ones.
+
+        Args:
+            by: The column or the columns by which the usage is grouped.
+            start: The first day in UTC, as a date or as text such as "2027-01-01" or "7d". The default is the first day
+                of the month of `end`.
+            end: The last day, which is included. The default is today.
+            member: The only member whose jobs are counted.
+            project: The only project whose jobs are counted. The default is this client's project, and "" counts all.
+
+        Raises:
+            UsageError: A column or a date is invalid, or `start` is later than `end`.
+        """
+        return _teams.usage(self._program, by, {"from": start, "to": end, "member": member, "project": project})
 
     def storage(self) -> Storage:
         """Returns what the coordinators store for this account. `Job.delete` and `Volume.delete` free it."""
@@ -228,8 +263,8 @@ class Cluster:
     ) -> TrainedModel:
         """Fine-tunes a language model on answers, on preference pairs or on rewards, and saves it in a directory.
 
-        One of the options `budget` and `here` is required. After a timeout or Ctrl-C, a job keeps running, and
-        `matrixai proof make OUT --job JOB` collects it. Repeating a call with `here` resumes that training.
+        One of the options `budget`, `own_machines` and `here` is required. After a timeout or Ctrl-C, a job keeps
+        running, and `matrixai proof make OUT --job JOB` collects it. Repeating a call with `here` resumes that training.
 
         Args:
             model: The directory of a model, a GGUF file, or a Hugging Face model name.
@@ -315,6 +350,7 @@ class Cluster:
         where: str | None = None,
         prefer: str | None = None,
         wait: Duration | None = None,
+        project: str | None = None,
     ) -> AbstractContextManager[Rent]:
         """Rents machines for the length of a `with` block. Either all of the machines are rented or none is.
 
@@ -330,6 +366,7 @@ class Cluster:
             prefer: An expression that ranks the machines, highest first. By default the cheapest are taken.
             wait: How long to wait for new offers. By default only current offers are considered. An offer that
                 arrives later is paid the full `price`.
+            project: The project under which usage reports list the rental, instead of this client's.
 
         Raises:
             Refused: No matching machines were available, or the account has insufficient funds.
@@ -338,4 +375,5 @@ class Cluster:
         args.append(f"--for={_options.duration(duration)}")
         args.append("--now" if wait is None else f"--waits={_options.duration(wait)}")
         args += [f"--{name}={query}" for name, query in {"where": where, "prefer": prefer}.items() if query]
+        args += [] if project is None else [f"--project={project}"]
         return rented(self._program, args)

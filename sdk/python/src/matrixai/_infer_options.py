@@ -28,7 +28,7 @@ class MachineOptions(TypedDict, total=False):
     budget: Money
     """Rents machines, without asking, and spends at most this, including fees."""
     own_machines: bool
-    """Uses the machines that the account owns, borrows or rents already. Their answers are not checked."""
+    """Uses the machines that the account owns, borrows or rents already. No independent machine checks them."""
     here: bool
     """Answers on this computer, which needs no cluster and no account."""
     threads: int
@@ -39,6 +39,8 @@ class MachineOptions(TypedDict, total=False):
     """The number of machines over which the model's layers are split."""
     where: str
     """A query that each machine must match, and by default each verifier too."""
+    project: str
+    """The project under which usage reports list the job. It is public, and replaces that of the `Cluster`."""
     verifiers: str
     """A query that each verifier must match instead of `where`. With "true", any machine may verify."""
     trust: Sequence[str]

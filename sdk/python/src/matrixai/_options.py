@@ -22,6 +22,8 @@ class JobOptions(TypedDict, total=False):
 
     name: str
     """The job's name, which is public."""
+    project: str
+    """The project under which usage reports list the job. It is public, and replaces that of the `Cluster`."""
     public: bool
     trust: Sequence[str]
     """Encrypts the job for the machines of these owners, each "self", a full account id or a public key."""

@@ -27,6 +27,8 @@ class TrainingOptions(TypedDict, total=False):
 
     budget: Money
     """Rents machines, without asking, and spends at most this, including fees."""
+    own_machines: bool
+    """Trains free of charge on the machines that the account owns or borrows. The result is not called verified."""
     here: bool
     """Trains on this computer, which needs no cluster and no account."""
     threads: int
@@ -39,6 +41,8 @@ class TrainingOptions(TypedDict, total=False):
     disclose: bool
     """With `trust`, lets a dispute show the coordinators the inputs of the disputed step."""
     name: str
+    project: str
+    """The project under which usage reports list the job. It is public, and replaces that of the `Cluster`."""
     public: bool
 
     objective: Literal["sft", "dpo", "grpo"]
@@ -145,7 +149,7 @@ def run(
         args.append(f"--reward={reward}")
     if not options.get("here"):
         if not _infer_options.names_machines(cast("_infer_options.MachineOptions", options)):
-            raise UsageError("a training needs machines: pass budget or here=True")
+            raise UsageError("a training needs machines: pass budget, own_machines=True or here=True")
         args.append("--yes")
     with _data_file(data) as path:
         command = ["train", f"--model={os.fspath(model)}", f"--data={path}", f"--out={out}", *args]
