@@ -164,7 +164,7 @@ fn an_operator_runs_a_closed_network() {
     let data = cluster.home.path().join("coordinator-1/data");
     machines.colleague("nobody").stdout_of("cluster backup saved --data", data.to_str().unwrap());
     operator.stdout_of("audit --from genesis", "");
-    recovery.stdout_of(&format!("account recover {} --next recovered.key", team.account), "");
+    recovery.stdout_of(&format!("account recover {} recovered.key", team.account), "");
     assert_eq!(team.refusal("ps"), "key_retired");
 }
 

@@ -26,6 +26,14 @@ pub(crate) fn public_error(shared: &Shared, error: &Error) -> (StatusCode, Error
                 "The portal cannot reach the cluster. Try again later.",
             );
         }
+        // The cluster has refused the portal's own key, which the caller would mistake for theirs.
+        (ErrorKind::Refused, "key_revoked" | "key_expired" | "key_retired" | "network_closed") => {
+            return hidden(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "cluster_unavailable",
+                "The cluster does not accept the portal's own key. Tell the operator.",
+            );
+        }
         (ErrorKind::Refused, "bad_request" | "bad_return_url" | "bad_target") => {
             StatusCode::BAD_REQUEST
         }

@@ -8,6 +8,7 @@ use crate::{
     store::{Store, private_file},
 };
 use actix_web::dev::Server;
+use matrixai_client::rpc;
 use matrixai_client::{Client, Error, Result, keys};
 use matrixai_transport::WebCertificate;
 use std::{
@@ -60,7 +61,14 @@ impl Portal {
         }
         let client = with_reader(settings, client)?;
         // In a closed network, a portal without a member's key would start and then fail at every request.
-        client.policy().await?;
+        client.policy().await.map_err(|error| match rpc::is_denied(&error) {
+            true => Error::refused(format!(
+                "the closed network does not accept the portal's key ({}): set reader_key_file to the key of a member with the role read",
+                error.name()
+            ))
+            .named(error.name().to_owned()),
+            false => error,
+        })?;
         let shared = Arc::new(Shared { client, store, url: url.clone(), log });
         let sign_on = match &settings.sso {
             Some(sso) => Some(SignOn::new(Arc::clone(&shared), sso, &settings.teams).await?),

@@ -24,7 +24,7 @@ use matrixai_protocol::sha256;
 use matrixai_state::{
     State,
     ids::{JobId, MachineId},
-    records::{MACHINE_ABSENCE_MS, TILE_RECORDS},
+    records::MACHINE_ABSENCE_MS,
 };
 use prost::Message as _;
 use std::{

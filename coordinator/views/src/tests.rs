@@ -27,7 +27,7 @@ fn has(value: &Value, expected: &str) {
     assert_eq!(fields(value), expected.split_whitespace().map(str::to_owned).collect());
 }
 
-const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms \
+const ANY_JOB: &str = "id job owner member project name state reason closed fault submitted_ms matched_ms \
                        closed_ms seconds private readers array";
 const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed \
                      leased work command ran_s checkpoint checkpoint.saved_ms checkpoint.age_s \
@@ -144,7 +144,7 @@ fn machines_keep_their_fields() {
          features.step_sync features.decoder_features features.streams features.private_networks \
          features.inference features.models_on_gpu features.verified_programs \
          features.disputes features.training_options features.storage features.shares_inputs \
-         features.encryption features.marked_answers",
+         features.encryption features.marked_answers features.delegated_keys",
     );
 }
 
@@ -152,7 +152,7 @@ fn machines_keep_their_fields() {
 fn accounts_and_the_market_keep_their_fields() {
     has(
         &account(&v1::Account::default()),
-        "id account key role balance held locked created_ms recovery_key payout",
+        "id account key role balance held locked created_ms recovery_key payout suspended key_status member",
     );
     has(
         &offer(&v1::Offer::default()),

@@ -24,15 +24,18 @@ pub(super) struct Event {
 
 pub(super) fn job_ended(job: &v1::Job) -> Event {
     let id = hex::encode(&job.id);
+    // A training that was stopped is settled too, with the rounds that it has completed.
+    let ended_early = job.rounds_ordered > 0;
+    let early = if ended_early { " early," } else { "" };
     let summary = format!(
-        "The job \"{}\" ({}) has ended in the state {}.",
+        "The job \"{}\" ({}) has ended{early} in the state {}.",
         job.name,
         short_id(&job.id),
         job.state
     );
     let data = json!({
         "account": hex::encode(&job.owner), "job": id, "name": job.name, "state": job.state,
-        "reason": job.reason, "member": job.member, "project": job.project,
+        "reason": job.reason, "ended_early": ended_early, "member": job.member, "project": job.project,
     });
     Event {
         topic: Topic::Jobs,
@@ -179,6 +182,18 @@ mod tests {
     #[test]
     fn a_timestamp_follows_rfc_3339() {
         assert_eq!(timestamp(1_614_265_330_999), "2021-02-25T15:02:10Z");
+    }
+
+    #[test]
+    fn a_stopped_training_does_not_look_complete() {
+        let job = |rounds_ordered| v1::Job {
+            state: "settled".into(),
+            rounds_ordered,
+            ..Default::default()
+        };
+        let [whole, stopped] = [0, 12].map(|rounds| job_ended(&job(rounds)).message);
+        assert_eq!([&whole.data["ended_early"], &stopped.data["ended_early"]], [false, true]);
+        assert!(stopped.summary.contains("ended early") && !whole.summary.contains("early"));
     }
 
     #[test]

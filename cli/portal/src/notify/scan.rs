@@ -165,7 +165,11 @@ async fn disputes(
         }
         to.open.remove(id);
     }
-    for (dispute, is_new) in changed {
+    // A check that a segment's inputs are stored has no challenger, and is routine for a training on one machine.
+    let is_routine = |dispute: &v1::Dispute| {
+        dispute.challenger.is_none() && matches!(dispute.verdict.as_str(), "" | "stored")
+    };
+    for (dispute, is_new) in changed.into_iter().filter(|(dispute, _)| !is_routine(dispute)) {
         let own_job =
             if dispute.buyer == account { job(client, dispute.job.clone()).await? } else { None };
         let member = own_job.map(|job| job.member).unwrap_or_default();
