@@ -13,11 +13,15 @@ use std::time::Instant;
 
 const DAYS: u64 = 30;
 const MEMBERS: u64 = 200;
-const MACHINES: u64 = 60;
 const PROJECTS: u64 = 20;
 /// The number of jobs in one envelope, and the time that each runs, in microseconds.
-const BATCH: u64 = 5;
+const BATCH: u64 = 25;
 const RAN_US: u64 = 2_000;
+
+/// Returns the number of machines. A short run has few, because idle machines look for work after every entry.
+fn machines() -> u64 {
+    if std::env::var_os("MATRIXAI_REPORT_JOBS").is_some() { 60 } else { 3 }
+}
 
 fn key(kind: &str, number: u64) -> [u8; 32] {
     sha256(&[kind.as_bytes(), &number.to_le_bytes()])
@@ -46,7 +50,7 @@ fn laboratory() -> Chain {
         };
         chain.apply(BOB, vec![Kind::GrantAccess(grant)]);
     }
-    for machine_key in (0..MACHINES).map(|number| key("machine", number)) {
+    for machine_key in (0..machines()).map(|number| key("machine", number)) {
         let inventory = Some(v1::Inventory { cores: 1, ram_bytes: 1 << 30, ..Default::default() });
         let enrol = v1::EnrolMachine {
             machine_key: machine_key.into(),
@@ -65,10 +69,10 @@ fn laboratory() -> Chain {
     chain
 }
 
-/// Reports all leases of all machines, and returns whether there were any.
-fn finish_leases(chain: &mut Chain) -> bool {
-    let mut has_worked = false;
-    for machine_key in (0..MACHINES).map(|number| key("machine", number)) {
+/// Reports all leases of all machines, and returns their number.
+fn finish_leases(chain: &mut Chain) -> u64 {
+    let mut finished = 0;
+    for machine_key in (0..machines()).map(|number| key("machine", number)) {
         let owed =
             chain.state.assignments(MachineId::of_key(chain.state.cluster_id(), &machine_key));
         let reports = Vec::from_iter(owed.into_iter().filter_map(|owed| {
@@ -85,11 +89,11 @@ fn finish_leases(chain: &mut Chain) -> bool {
             }))
         }));
         if !reports.is_empty() {
+            finished += reports.len() as u64;
             chain.apply(machine_key, reports);
-            has_worked = true;
         }
     }
-    has_worked
+    finished
 }
 
 fn run_day(chain: &mut Chain, day: u64, batches: u64) {
@@ -101,6 +105,7 @@ fn run_day(chain: &mut Chain, day: u64, batches: u64) {
         no_copies: true,
         ..Default::default()
     };
+    let mut open = 0;
     for batch in day * batches..(day + 1) * batches {
         chain.project = format!("project-{}", batch % MEMBERS % PROJECTS);
         chain.apply(
@@ -108,11 +113,14 @@ fn run_day(chain: &mut Chain, day: u64, batches: u64) {
             vec![Kind::SubmitArray(Box::new(array.clone())); BATCH as usize],
         );
         chain.project.clear();
-        if batch % (MACHINES / BATCH) == 0 {
-            finish_leases(chain);
+        open += BATCH;
+        while open > 5 * machines() {
+            open -= finish_leases(chain);
         }
     }
-    while finish_leases(chain) {}
+    while open > 0 {
+        open -= finish_leases(chain);
+    }
     let listing = v1::PublishListing {
         name: format!("data-{day}"),
         kind: "data".into(),
@@ -130,7 +138,7 @@ fn run_day(chain: &mut Chain, day: u64, batches: u64) {
 #[test]
 fn a_months_report_agrees_with_the_jobs_and_the_statement() {
     let jobs: u64 =
-        std::env::var("MATRIXAI_REPORT_JOBS").map_or(3_000, |jobs| jobs.parse().unwrap());
+        std::env::var("MATRIXAI_REPORT_JOBS").map_or(5_250, |jobs| jobs.parse().unwrap());
     let (mut chain, batches) = (laboratory(), jobs.div_ceil(DAYS * BATCH));
     (1..=DAYS).for_each(|day| run_day(&mut chain, day, batches));
     let (dir, jobs) = (tempfile::tempdir().unwrap(), DAYS * batches * BATCH);
@@ -153,7 +161,7 @@ fn a_months_report_agrees_with_the_jobs_and_the_statement() {
     let (mut slowest_s, mut difference) = (0.0_f64, 0);
     // Jobs and purchases belong to no machine, and purchases here to no project, which each makes one more row.
     for (by, rows) in
-        [("member", MEMBERS), ("project", PROJECTS + 1), ("machine", MACHINES + 1), ("day", DAYS)]
+        [("member", MEMBERS), ("project", PROJECTS + 1), ("machine", machines() + 1), ("day", DAYS)]
     {
         let started = Instant::now();
         let reply = report(by, DAYS);
