@@ -335,7 +335,10 @@ mod tests {
         let shown = list::machine_value(&machine, Some("7"));
         assert_eq!(differing(&views::machine(&machine, Some("7")), &shown), key_set(&["class"]));
         let share = v1::Share { speed_matched: 3, speed: 4, ..v1::Share::default() };
-        let job = v1::Job { id: vec![3; 20], shares: vec![share], ..v1::Job::default() };
+        // A receipt leaves out an empty member or project, so that the proofs of earlier releases still match.
+        let (member, project) = ("ann".to_owned(), "maps".to_owned());
+        let job =
+            v1::Job { id: vec![3; 20], shares: vec![share], member, project, ..v1::Job::default() };
         let (web, own) = (views::job(&job), receipt(&job));
         assert_eq!(differing(&web, &own), key_set(&["accuracy", "rounds", "shares"]));
         assert_eq!(differing(&web["shares"][0], &own["shares"][0]), key_set(&["speed"]));
