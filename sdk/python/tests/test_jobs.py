@@ -104,6 +104,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
         **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], timedelta(minutes=2)),
         **dict.fromkeys(["after", "files_of"], (cluster.submit(["true"]).id,)),
         "name": "all",
+        "project": "maps",
         "env": {"A": "b"},
         "secrets": {"C": "defghijk"},
         "inputs": [junk],
