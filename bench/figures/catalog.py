@@ -154,13 +154,13 @@ BENCHMARKS = [
         Figure("funded", "Failed jobs of a funded account meanwhile", lambda o: o["funded_failed"], at_most=0, note=lambda o: f"{o['funded_completed']:,} completed"),
     ], reports_misses=True),
 
-    Benchmark("team-rules", "teams", "sh -c 'MATRIXAI_TEST_FULL_CAMPAIGNS=1 cargo test --workspace --test state teams:: -- --nocapture 2>&1'", STATE, [
+    Benchmark("team-rules", "teams", "sh -c 'MATRIXAI_TEST_FULL_CAMPAIGNS=1 cargo test --workspace --tests -- --nocapture random_commands_stay two_hundred_members 2>&1'", STATE, [
         Figure("commands", "Random commands without spending beyond a budget or an act beyond a role",
                lambda o: o.number("outcomes of # commands"), at_least=100_000),
         Figure("shares", "Largest deviation from its weight of one of 200 members in 10 teams on 60 machines",
                lambda o: o.number("member's share: # %"), "%", 1, at_most=10),
     ]),
-    Benchmark("revocation", "teams", "sh -c 'cargo test --workspace --test cluster teams::members_use -- --nocapture 2>&1'", CLUSTER, [
+    Benchmark("revocation", "teams", "sh -c 'cargo test --workspace --tests teams::members_use -- --nocapture 2>&1'", CLUSTER, [
         Figure("shell", "From `access revoke` until an open shell ends", lambda o: o.number("the shell ended # s"), "s", 1, at_most=5),
     ]),
     Benchmark("usage-report", "teams", "sh -c 'MATRIXAI_REPORT_JOBS=1000000 cargo test --workspace --lib a_months_report -- --nocapture 2>&1'", LEDGER, [
