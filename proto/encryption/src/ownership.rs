@@ -116,7 +116,7 @@ pub fn has_consented(cluster: &Hash, account: &[u8], key: &v1::DelegatedKey) -> 
         .is_ok()
 }
 
-/// What a delegated key was granted.
+/// The rights that a delegated key was granted.
 #[derive(Debug, Clone, Copy)]
 pub struct Delegation {
     /// Whether the key may submit jobs.

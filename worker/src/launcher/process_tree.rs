@@ -68,7 +68,7 @@ fn reap(child: Pid, status: &mut Option<ExitStatus>) -> bool {
     }
 }
 
-/// What a process has used, together with the children that it has waited for.
+/// The resources that a process has used, together with the children that it has waited for.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct ResourceUsage {
     /// The peak memory in KiB. It is at least the launcher's own size, because the process was forked from it.

@@ -12,7 +12,7 @@ pub type MemberNumber = u32;
 /// The number that stands for an account's own key.
 pub const OWN_KEY: MemberNumber = 0;
 
-/// What a member may do. Each role includes those before it.
+/// The role of a member. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberRole {
     /// The member reads the account's private data.

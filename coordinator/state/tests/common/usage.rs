@@ -12,7 +12,7 @@ use matrixai_state::{
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the movements and the tiles of all entries say about usage.
+/// The usage according to the movements and the tiles of all entries.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Statements {
     /// The money that each account has lost to work, in minor units.
