@@ -123,7 +123,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     verified: dict[str, Any] = {"wasm": junk, "seed": 1, "fuel": 9, "verify": 0.5, "tolerance": 1e-6}
     verified |= {"verifiers": "true", "require_check": True}
     stored: dict[str, Any] = {"volumes": ["a:/data", "b:/data"], "upload_to": "s3://lab/out", "url_lifetime": "1h"}
-    assert {*options, *either[0], *either[1], *verified, *stored, "trust", "max_running"} == set(matrixai.JobOptions.__annotations__)
+    assert {*options, *either[0], *either[1], *verified, *stored, "trust", "max_running", "environment"} == set(matrixai.JobOptions.__annotations__)
     for owners, reason in [([], "at least one owner"), (["self", "nobody"], "is neither `self`")]:
         with pytest.raises(matrixai.UsageError, match=reason):
             cluster.submit(["true"], trust=owners)

@@ -58,6 +58,7 @@ PLAIN = [
     *(datetime(2026, 1, 2, 3, 4, 5, 6, timezone.utc), numpy.float32(0.5), numpy.bool_(True)),
     *(Pair(1, [Pair(2, None)]), defaultdict(list, a=[1]), deque([1], 3), deque(), range(1, 9, 2)),
     *(SimpleNamespace(a=1), PurePosixPath("a/b")),
+    [None, True, False, 1, 300, -1, 1 << 20, 0.5, 46, "after a run of numbers", 2],
 ]
 
 
@@ -66,7 +67,7 @@ def tagged(*fields: object) -> bytes:
 
 
 def test_plain_data_comes_back_as_it_was() -> None:
-    for value in [*PLAIN, PLAIN, [str(number) for number in range(3000)] * 2]:
+    for value in [*PLAIN, PLAIN, [str(number) for number in range(3000)] * 2, list(range(-9, 70_000))]:
         assert repr(load(dump_plain(value))) == repr(value)
 
 
@@ -125,11 +126,18 @@ def test_arrays_of_numbers(dtype: str, shape: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", [object(), print, int, Score, Score(object()), numpy.array([None]), numpy.ma.array([1])]
+    "value", [object(), print, int, Score, Score(object()), numpy.array([object()]), numpy.zeros(1, "O,i")]
 )
 def test_the_machine_sends_nothing_else(value: object) -> None:
     with pytest.raises(NotPlain):
         dump_plain([value])
+
+
+def doubled_dtype(levels: int) -> object:
+    description: object = "|u1"
+    for _ in range(levels):
+        description = ("record", (("a", description, 0), ("b", description, 0)), 1, False)
+    return description
 
 
 HOSTILE = {
@@ -147,6 +155,17 @@ HOSTILE = {
     "a key that overflows the stack": b"})" + b"\x85" * 200_000 + b"Ns.",
     "a key of 2**60 parts": b"})" + b"".join(b"\x94h%c\x86" % level for level in range(60)) + b"Ns.",
     "code as a class name": tagged("namedtuple", "m", "x: print(1)", {}),
+    "a field that numpy takes for an address": tagged("SimpleNamespace", {"__array_interface__": {"data": (8, False)}}),
+    "a record with a pointer": tagged("ndarray", ("record", (("a", "|O", 0),), 8, False), (1,), bytearray(8)),
+    "a subarray of pointers": tagged("ndarray", ("subarray", "|O", (1,)), (1,), bytearray(8)),
+    "text with pointers": tagged("ndarray", ("text", ()), (1,), bytearray(16)),
+    "a field beyond its record": tagged("dtype", ("record", (("a", "<i8", (1 << 31) - 4),), 8, False)),
+    "a dtype of 2**30 parts": tagged("dtype", doubled_dtype(30)),
+    "a time unit of zero": tagged("ndarray", "<M8[0s]", (1,), bytearray(8)),
+    "a character beyond Unicode": tagged("ndarray", "<U1", (1,), bytearray(b"\xff" * 4)),
+    "deques that overflow the stack": b"(\x8c\x05deque]" * 100_000 + b"N" + b"aJ\xff\xff\xff\xfftQ" * 100_000 + b".",
+    "arrays that overflow the stack": b"(\x8c\x0cobject array\x8c\x02|O)]" * 100_000 + b"N" + b"atQ" * 100_000 + b".",
+    "a call after a run of numbers": b"(" + b"K\x01" * 9 + b"cbuiltins\nprint\n)Rt.",
     "nothing": b"",
 }
 

@@ -11,7 +11,7 @@ from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _batch, _infer_options, _map, _options, _program, _storage, _teams, _training
+from . import _batch, _environment, _infer_options, _map, _options, _program, _storage, _teams, _training
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
@@ -110,7 +110,7 @@ class Cluster:
         words = _options.listed("command", command)
         if not words and not options.get("image") and not options.get("wasm"):
             raise UsageError("a job needs a command or an image, or a module in `wasm`")
-        args = ["job", "run", "--yes", f"--stop-after-fails={stop_after_fails}", *_options.arguments(options)]
+        args = [f"--stop-after-fails={stop_after_fails}"]
         args += [f"--keep={path}" for path in _options.listed("keep", keep)]
         args += [] if tasks is None else [f"--tasks={tasks}"]
         args += ["--gang"] if gang else []
@@ -120,7 +120,9 @@ class Cluster:
             lines = json.dumps(_options.listed("each", each))
             args.append("--from-json=-")
         args += ["--", *words] if words else []
-        submitted = self._program.ask(*args, stdin=lines, secrets=_options.secret_values(options), remarks=True)
+        with _environment.resolved(options, sends_folder=True) as resolved:
+            args = ["job", "run", "--yes", *_options.arguments(resolved), *args]
+            submitted = self._program.ask(*args, stdin=lines, secrets=_options.secret_values(options), remarks=True)
         return Job(submitted["job"], self._program, bool(options.get("require_check")))
 
     def members(self) -> dict[str, Member]:
@@ -221,28 +223,29 @@ class Cluster:
         """Calls a function on each item on the cluster's machines, and returns the results in the order of the items.
 
         The function may be called more than once for an item. The first failure, a timeout or Ctrl-C stops the job,
-        and the error's `results` holds the results computed so far. A random suffix is added to the job's name.
+        and the `results` of the error or the `KeyboardInterrupt` holds the results computed so far. The function's
+        output and warnings appear in this process. A random suffix is added to the job's name.
 
         Args:
             function: Any function that cloudpickle can serialise. The definitions that it uses from its own file and
                 the local modules that it imports are sent with it. Installed packages must exist on the machine or be
-                supplied with `requirements` or `image`. Supply data files with `inputs`.
+                supplied with `environment="current"`, `requirements` or `image`. Supply data files with `inputs`.
             items: Any values that cloudpickle can serialise. Every machine of the job receives all of them.
             chunk_size: The number of items per task. The default is one, or enough to stay within 1,000 tasks.
             timeout: The maximum time to wait for the job, in seconds.
             python: The interpreter on the machines. If its minor version differs from yours, `python3.X` is tried.
             trust_results: Whether to read results with `pickle`. This allows any object, but **the job's machines can
                 then run any code on this computer**. Otherwise results must be plain data: None, bool, numbers
-                (including Decimal and Fraction),
-                str, bytes, bytearray, list, tuple, set, frozenset, dict, Counter, OrderedDict, defaultdict, deque,
-                range, named tuples, dataclasses, enums, SimpleNamespace, paths, UUID, dates and times (a time zone
-                becomes its offset), and numpy arrays and scalars of numbers or bool.
+                (including Decimal and Fraction), str, bytes, bytearray, list, tuple, set, frozenset, dict, Counter,
+                OrderedDict, defaultdict, deque, range, named tuples, dataclasses, enums, SimpleNamespace, paths, UUID,
+                dates and times (a time zone becomes its offset), and the arrays, tables and tensors of numpy, pandas,
+                PyArrow, Polars and torch.
             return_exceptions: Whether to continue after a failure, and return its `MatrixAIError` in place of the
                 item's result. An error is still raised if no machine could load the function.
             options: See `JobOptions`.
 
         Raises:
-            RemoteError: The function raised an exception.
+            RemoteError: The function raised an exception. The error is also an instance of that exception's class.
             JobFailed: A task failed in another way, the job was cancelled, or the machines have a different Python
                 version ("python_version").
             UnsafeResult: A result is not plain data.

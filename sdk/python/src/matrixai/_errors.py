@@ -65,15 +65,21 @@ class JobFailed(MatrixAIError):
 
 
 class RemoteError(JobFailed):
-    """A mapped function raised an exception. It is returned as text, because unpickling it could run untrusted code.
+    """A function raised an exception on a machine.
+
+    An error from `map` is also an instance of that exception's class, if the class is a built-in or your own, and
+    otherwise of its nearest built-in base class. It then has the exception's `args` and plain attributes too.
 
     Attributes:
         type_name: The exception's class, such as "ValueError".
         traceback: The traceback as Python printed it on the machine.
         index: The index of the item, or None if the function or the items could not be loaded.
+        original: The exception without these attributes, which may hide its own. It is None if the exception is no
+            `Exception`, such as `SystemExit`.
     """
 
     code = "remote_exception"
+    original: Exception | None = None
 
     def __init__(self, text: str, type_name: str = "", traceback: str = "", index: int | None = None) -> None:
         super().__init__(text)
@@ -83,7 +89,7 @@ class RemoteError(JobFailed):
 
 
 class UnsafeResult(MatrixAIError):
-    """A result of `map` is not plain data, or is corrupted. No code from it was run."""
+    """A result of a function is not plain data, or is corrupted. No code from it was run."""
 
     code = "unsafe_result"
 

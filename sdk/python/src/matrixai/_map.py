@@ -7,23 +7,22 @@ import math
 import pickle
 import secrets
 import signal
-import sys
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from . import _parcel, _plain
+from . import _environment, _failures, _parcel, _plain
 from ._errors import (
     JobFailed,
     MatrixAIError,
     OutcomeUnknown,
-    RemoteError,
     Timeout,
     UnsafeResult,
     UsageError,
 )
+from ._failures import PYTHON_VERSION
 from ._job import Job, ensure_checked
 from ._options import JobOptions, listed
 from ._program import log
@@ -34,7 +33,6 @@ from ._user_types import UserTypes
 if TYPE_CHECKING:
     from ._cluster import Cluster
 
-PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 # Each task starts an interpreter and writes a file, so tasks have overhead. This many are enough to balance the load.
 _TASKS_BY_DEFAULT_MAX = 1_000
 _PARCEL = "matrixai-map"
@@ -62,12 +60,11 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
         return []
     size = call.chunk_size or math.ceil(len(call.items) / _TASKS_BY_DEFAULT_MAX)
     chunks = [call.items[first : first + size] for first in range(0, len(call.items), size)]
-    with tempfile.TemporaryDirectory(prefix="matrixai-") as temporary:
+    with tempfile.TemporaryDirectory(prefix="matrixai-") as temporary, _environment.resolved(options) as resolved:
         parcel, fetched = Path(temporary, _PARCEL), Path(temporary, "fetched")
         user_types = _parcel.write(parcel, call.function, chunks)
-        options = options.copy()
-        options["inputs"] = [*listed("inputs", options.get("inputs") or ()), parcel]
-        job, ending = _complete(cluster, call, len(chunks), timeout_s, options)
+        resolved["inputs"] = [*listed("inputs", resolved.get("inputs") or ()), parcel]
+        job, ending = _complete(cluster, call, len(chunks), timeout_s, resolved)
         outcomes = _Outcomes(job, call, size, fetched, user_types)
         if isinstance(ending, Status) and ending.succeeded:
             if options.get("require_check"):
@@ -168,7 +165,8 @@ class _Outcomes:
             error = JobFailed(f"job {self.job.id} is {ending.state}. {ending.reason}".rstrip(), ending.state)
         error.results = dict(sorted(self.results.items()))
         if self.results:
-            error.args = (f"{error}\n\n{len(self.results)} of {count} results are in this error's `results`.",)
+            note = f"{len(self.results)} of {count} results are in this error's `results`."
+            _failures.append_to_message(error, f"\n\n{note}")
         raise error
 
     def _read_failure(self, task: Task) -> None:
@@ -176,7 +174,8 @@ class _Outcomes:
         where = f"task {task.index} of job {self.job.id} on machine {task.machine[:10]}"
         try:
             line, _, pickled = self._outcome(task.index).partition(b"\n")
-            failures = dict(_failure(report, where) for report in json.loads(line))
+            reported = (_failures.error_of(report, where, self.user_types) for report in json.loads(line))
+            failures = {index: error for index, error in reported if isinstance(error, MatrixAIError)}
             values = self._load(pickled) if pickled else []
         except (UnsafeResult, ValueError, TypeError, RecursionError):
             failures, values = {}, []
@@ -209,23 +208,3 @@ def _has_outcome(task: Task) -> bool:
 def _without_result(task: Task, where: str) -> JobFailed:
     advice = f'\nIf it has no Python, add image="python:{PYTHON_VERSION}".' if task.end == "not_started" else ""
     return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{task.stderr}".rstrip() + advice)
-
-
-def _failure(report: object, where: str) -> tuple[int | None, MatrixAIError]:
-    """Parses a report of `_remote.failure` into an item index and an exception. Raises `ValueError` if malformed."""
-    match report:
-        case {"kind": "exception", "name": str(name), "traceback": str(text), "index": int() | None as index, **rest}:
-            item = "" if index is None else f" for item {index}"
-            message = f"{name}{item}, in {where}\n\n{text.rstrip()}"
-            if isinstance(module := rest.get("module"), str):
-                file = module.partition(".")[0] + ".py"
-                message += f"\n\nIf {module} is a package, add requirements= or image=."
-                message += f' If it is your own file, add inputs=["{file}"].'
-            return index, RemoteError(message, name, text, index)
-        case {"kind": "python_version", "name": str(version)}:
-            reason = f"{where} has Python {version}, but this function needs Python {PYTHON_VERSION}"
-            return None, JobFailed(f'{reason}: add image="python:{PYTHON_VERSION}"', "python_version")
-        case {"kind": "not_plain", "name": str(name), "index": int(index)}:
-            advice = "return plain data, or add trust_results=True to let the job's machines run any code locally"
-            return index, UnsafeResult(f"{where} returned a {name} for item {index}: {advice}")
-    raise ValueError("the task's failure report is malformed")

@@ -50,6 +50,8 @@ class JobOptions(TypedDict, total=False):
     """Replaces the image's entrypoint and default command; "" removes them."""
     requirements: FilePath
     uv: bool
+    environment: Literal["current"]
+    """Installs the packages of this interpreter on the machines, in the same versions. `run` has no such option."""
     internet: bool
     no_folder: bool
     """Do not upload the current directory, which is otherwise sent with a job that has an image or requirements."""
@@ -142,6 +144,7 @@ def arguments(options: JobOptions) -> list[str]:
             raise UsageError(f"there is no option {name!r}: matrixai.JobOptions lists them")
         if value is None:
             continue
+        assert name != "environment", "`_environment.resolved` replaces this option"
         if name == "trust" and not value:
             raise UsageError("trust needs at least one owner: leave it out to run without encryption")
         flag = "--" + _RENAMED.get(name, name).replace("_", "-")

@@ -15,11 +15,13 @@ from typing import Any
 
 import cloudpickle
 
-from . import _modules, _remote
+from . import _modules, _remote, _sources
 from ._errors import UsageError
 from ._user_types import UserTypes
 
 RUNNER = "_remote.py"
+# The files of this package that a machine needs side by side.
+RUNTIME_FILES = (RUNNER, "_remote_values.py", "_remote_reports.py")
 
 # cloudpickle's registry of modules to pickle by value is global to the process, so access to it is locked.
 _registry = threading.Lock()
@@ -47,7 +49,8 @@ class _RecordingPickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.references.classes.append(value)
         if isinstance(value, CodeType):
             self.references.modules.update(_modules.imported_by_code(value))
-        elif isinstance(value, ModuleType):
+            return _sources.reduce_code(value)
+        if isinstance(value, ModuleType):
             self.references.modules.add(value.__name__)
         elif reduced is NotImplemented and (isinstance(value, type | FunctionType) or callable(value)):
             # It is pickled by its name. That includes decorated functions, such as those of `functools.cache`.
@@ -60,7 +63,8 @@ def write(folder: Path, function: object, chunks: Sequence[Sequence[object]]) ->
     references = _References()
     library = Path(cloudpickle.__file__).parent
     shutil.copytree(library, folder / "cloudpickle", ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copyfile(_remote.__file__, folder / RUNNER)
+    for name in RUNTIME_FILES:
+        shutil.copyfile(Path(__file__).with_name(name), folder / name)
     with _own_module_by_value(function), (folder / _remote.ITEMS).open("wb") as file:
         (folder / _remote.FUNCTION).write_bytes(_pickled("the function", function, references))
         table, first = bytearray(), 0

@@ -1,4 +1,4 @@
-"""Reconstructs named tuples, dataclasses and enums in results from untrusted machines.
+"""Reconstructs named tuples, dataclasses, enums and exceptions in results from untrusted machines.
 
 A result names its class, but that name is only looked up among the user's own classes that were sent to the machine.
 Nothing is imported, and no constructor runs. Any other class is replaced with a generic one that has the same fields.
@@ -23,6 +23,10 @@ class UserTypes:
     def __init__(self, classes: Iterable[type] = ()) -> None:
         # Exclude classes with a finalizer, which would run automatically on untrusted values.
         self._classes = {(one.__module__, one.__name__): one for one in classes if not hasattr(one, "__del__")}
+
+    def find(self, module: str, name: str) -> type | None:
+        """The user's class with this name, if there is one."""
+        return self._classes.get((module, name))
 
     def named_tuple(self, module: str, name: str, fields: dict[Any, Any]) -> Any:
         """An instance of the user's named tuple, or else of a new one with this name and these fields."""
@@ -49,6 +53,9 @@ class UserTypes:
 
 def namespace(fields: dict[Any, Any]) -> types.SimpleNamespace:
     """A `SimpleNamespace` with these attributes."""
+    # numpy would take an attribute `__array_interface__` for the address of an array's memory.
+    if any(name.startswith("__") for name in _names(fields)):
+        raise ValueError("the name of a field may not start with two underscores")
     return types.SimpleNamespace(**fields)
 
 
