@@ -51,15 +51,21 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context) {
 /// Offers an array job to idle machines, in the job's order of preference.
 fn offer(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(candidates) = arrays::offering::candidates(state, job) else { return };
+    let mut offered = 0_u32;
     for machine in &candidates.machines {
         assign(state, ctx, *machine);
-        if candidates.until_leased && !arrays::offering::has_pending(state, job) {
+        offered = offered.saturating_add(1);
+        let is_leased = || !arrays::offering::has_pending(state, job);
+        if candidates.until_leased && is_leased() {
             return;
         }
+        // A machine that stays idle has examined the new lease, and has set the timer at which all idle
+        // machines reconsider it. Without this shortcut, each small job would cost a scan for each of them.
+        if candidates.is_indivisible && is_leased() && is_free(state, *machine) {
+            break;
+        }
     }
-    ctx.scheduling_budget = ctx
-        .scheduling_budget
-        .saturating_sub(u32::try_from(candidates.machines.len()).unwrap_or(u32::MAX));
+    ctx.scheduling_budget = ctx.scheduling_budget.saturating_sub(offered);
     arrays::offering::after_offer(state, ctx, job, &candidates);
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Candidates {
     pub(crate) machines: Vec<MachineId>,
     /// Whether the remaining machines can be skipped once the job has no pending chunks.
     pub(crate) until_leased: bool,
+    /// Whether the job has a single chunk, of which idle machines cannot each steal a part.
+    pub(crate) is_indivisible: bool,
     /// Whether the list of candidate machines may have been truncated.
     truncated: bool,
     /// The number of leases that the job had been granted before this offer.
@@ -53,6 +55,7 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
         return Some(Candidates {
             machines: idle.take(GANG_OFFERED_MAX).collect(),
             until_leased: true,
+            is_indivisible: false,
             truncated: false,
             attempts: row.attempts,
         });
@@ -72,7 +75,14 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     };
     let more = machines.len() == OFFERED_MAX;
     let until_leased = row.waiting > 0 && throttle::limit(state, job).is_some();
-    Some(Candidates { machines, until_leased, truncated: more, attempts: row.attempts })
+    let is_indivisible = row.waiting == 1 && row.spec.chunks().count() == 1;
+    Some(Candidates {
+        machines,
+        until_leased,
+        is_indivisible,
+        truncated: more,
+        attempts: row.attempts,
+    })
 }
 
 /// Returns whether an array job has chunks of tasks that are not leased to any machine, and may lease them.
