@@ -28,6 +28,7 @@ pub(crate) mod dry_run;
 pub(crate) mod economy;
 mod enrol;
 pub(crate) mod fetch;
+mod fleet;
 pub(crate) mod foreground;
 pub(crate) mod gateway;
 pub(crate) mod generate;

@@ -41,6 +41,7 @@ mod retry;
 mod schedule;
 mod spec;
 mod streaming;
+mod template;
 mod throttle;
 mod trust;
 mod verified;
@@ -68,6 +69,7 @@ pub use spec::{
     ResourceVariant, Verify, is_budget, parse_fuel,
 };
 pub use streaming::{OutputEvent, StreamOptions};
+pub use template::JobTemplate;
 pub use verifiers::ensure_checked;
 pub use workspace::{is_workspace, newest_save};
 

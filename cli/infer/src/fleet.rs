@@ -1,9 +1,8 @@
 //! Rents, renews and releases the machines of a router within its budget, and has samples of their
 //! answers checked. This is the slow side of the router, so no token waits for the ledger.
 //!
-//! Each machine has a job of its own, whose only task serves the model. Rentals are short and are
-//! renewed, so that little money is reserved at a time. A fleet with a store saves its state after every
-//! change, and takes its rentals over again after a restart.
+//! Each machine has a job of its own, whose only task serves the model. A fleet with a store saves its
+//! state after every change, and takes its rentals over again after a restart.
 
 mod checks;
 mod spending;
@@ -16,12 +15,13 @@ use crate::{
     link,
     market::{Buyer, Candidate, MarketTerms, PinnedBundle},
     pipeline::{Sample, StageMachine},
-    plan::BILLED_S_MIN,
+    rentals::{
+        RENEWAL_INTERVAL, Rentals, UPLOAD_TRUSTED_FOR, find_job, job_id, no_machines, now_ms,
+    },
     routing::SlotId,
 };
 use matrixai_client::{Error, ErrorKind, JobState, Result};
 use matrixai_proto::v1;
-use matrixai_protocol::money::reserved_amount;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -36,16 +36,11 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
-/// The time for which a rented machine may be offline, in seconds.
-const AWAY_S: u64 = 10;
 const TICK: Duration = Duration::from_millis(250);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which the last reports of tokens and the final costs are awaited when the fleet closes.
 const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time after a restart for which the earlier rentals are kept, so that the router can ask for them.
 const TAKEOVER_TIME: Duration = Duration::from_secs(5);
-/// The age of an upload after which a lasting fleet without jobs makes sure that the cluster still has it.
-const UPLOAD_TRUSTED_FOR: Duration = Duration::from_secs(300);
 
 type Requests = mpsc::UnboundedSender<v1::ServingRequest>;
 
@@ -93,7 +88,7 @@ pub(crate) struct Fleet {
     /// The command that submits a serving job, without its machine, and the time of its upload.
     template: (v1::SubmitArray, Instant),
     batch: u32,
-    fee_bp: u32,
+    rentals: Rc<Rentals>,
     /// The highest price per hour of a machine that the fleet has rented.
     price_max: u128,
     events: mpsc::UnboundedSender<FleetEvent>,
@@ -106,8 +101,6 @@ pub(crate) struct Fleet {
     spare: BTreeMap<[u8; 20], Requests>,
     jobs: Vec<Vec<u8>>,
     budget: Rc<RefCell<Budget>>,
-    /// The unsettled jobs that have been told to end.
-    cancelled: BTreeSet<[u8; 20]>,
     /// Whether the ledger may have jobs of this fleet that the budget does not list.
     may_have_unknown_jobs: bool,
     /// The machines that have failed, which are rented again only if there is no other.
@@ -150,14 +143,15 @@ impl Fleet {
             FleetHandle { commands, events: from_fleet, status: status.subscribe(), taken_over };
         let (buyer, terms, plan, pinned) =
             (buyer.clone(), terms.clone(), plan.clone(), pinned.clone());
-        let fleet = move || Self {
+        let fleet = move |budget: Rc<RefCell<Budget>>| Self {
+            rentals: Rentals::new(buyer.clone(), Rc::clone(&budget), plan.stages.len(), fee_bp)
+                .into(),
             template,
             buyer,
             terms,
             plan,
             pinned,
             batch,
-            fee_bp,
             price_max: 0,
             events,
             status,
@@ -167,8 +161,7 @@ impl Fleet {
             open: BTreeMap::new(),
             spare: BTreeMap::new(),
             jobs: Vec::new(),
-            budget: Rc::new(record.budget.into()),
-            cancelled: BTreeSet::new(),
+            budget,
             failed: BTreeSet::new(),
             held: samples.into_iter().map(|sample| (Instant::now(), sample)).collect(),
             checks: record.checks,
@@ -176,7 +169,10 @@ impl Fleet {
         };
         // The client's futures are not `Send`, so the fleet and its links have their own thread.
         let runtime = Handle::current();
-        let run = move || runtime.block_on(LocalSet::new().run_until(fleet().run(rentals, inbox)));
+        let run = move || {
+            let fleet = fleet(Rc::new(record.budget.into()));
+            runtime.block_on(LocalSet::new().run_until(fleet.run(rentals, inbox)));
+        };
         let thread = std::thread::Builder::new().name("fleet".to_owned()).spawn(run);
         thread.map(|_| handle).map_err(|error| Error::local("start a thread", error))
     }
@@ -286,9 +282,7 @@ impl Fleet {
         let Some(rental) = self.open.remove(&job) else { return Ok(()) };
         self.spare.remove(&job);
         self.failed.extend(has_failed.then_some(rental.machine));
-        self.buyer.cancel(&job).await?;
-        self.cancelled.insert(job);
-        Ok(())
+        self.rentals.cancel(job).await
     }
 
     async fn provide(&mut self, slot: SlotId, layers: Range<u32>) -> Result<()> {
@@ -398,48 +392,21 @@ impl Fleet {
             ..self.template.0.clone()
         };
         if let Some(offer) = &machine.offer {
-            let (price, least) =
-                (machine.price(), offer.duration_min_s.max(BILLED_S_MIN).min(offer.duration_max_s));
-            let duration_s = self.claim_rent(price, least..=offer.duration_max_s).await?;
-            job.rent = Some(v1::PlaceOrder {
-                machines: 1,
-                offer: offer.id.clone(),
-                immediate: true,
-                price_limit: price.max(1).to_string(),
-                total_limit: reserved_amount(price, duration_s, self.fee_bp).max(1).to_string(),
-                duration_s,
-                away_s: AWAY_S,
-                ..Default::default()
-            });
+            job.rent = Some(Rc::clone(&self.rentals).order(offer, || self.save()).await?);
         }
-        let malformed =
-            |_| Error::new(ErrorKind::Unknown, "the cluster has returned a malformed id");
-        let submitted = self
-            .pinned
-            .submit(&self.buyer, job)
-            .await
-            .and_then(|id| id.try_into().map_err(malformed));
+        let submitted = self.pinned.submit(&self.buyer, job).await.and_then(job_id);
         if machine.offer.is_some() {
-            self.resolve_claim(&submitted);
+            self.rentals.resolve_claim(&submitted);
         }
         self.jobs.extend(submitted.iter().filter(|_| self.store.is_none()).map(Vec::from));
         let job = submitted.inspect(|job| self.budget.borrow_mut().discover(*job, u64::MAX))?;
         // Another buyer may have taken the offer meanwhile. A job that is not connected gets cancelled.
-        if machine.offer.is_some() && self.has_lapsed(&job).await.unwrap_or(false) {
+        if machine.offer.is_some() && self.rentals.has_lapsed(&job).await.unwrap_or(false) {
             self.failed.insert(machine.id.clone());
             self.settle_released().await.ok();
             return Err(no_machines());
         }
         Ok(job)
-    }
-
-    /// Returns whether a job's order has ended without a rental.
-    async fn has_lapsed(&self, job: &[u8; 20]) -> Result<bool> {
-        // A coordinator that has the job has also matched its order.
-        self.buyer.client.job(job).await?;
-        let open = self.buyer.client.list_orders(self.buyer.account.clone(), false).await?;
-        Ok(open.agreements.iter().all(|of| of.order != job)
-            && open.orders.iter().all(|of| of.id != job))
     }
 
     fn connect(&mut self, rental: Rental) -> Requests {
@@ -448,10 +415,9 @@ impl Fleet {
         self.pinned.encryption.iter().for_each(|of| of.pin(&self.buyer.client, &job));
         let ((sender, requests), buyer, events) =
             (mpsc::unbounded_channel(), self.buyer.clone(), self.events.clone());
-        let allowance =
-            self.terms.listing.clone().map(|listing| {
-                Allowance::new(job, (listing, self.fee_bp), Rc::clone(&self.budget))
-            });
+        let allowance = self.terms.listing.clone().map(|listing| {
+            Allowance::new(job, (listing, self.rentals.fee_bp()), Rc::clone(&self.budget))
+        });
         let budget = Rc::clone(&self.budget);
         tokio::task::spawn_local(async move {
             let take = |reply| drop(events.send(FleetEvent::Reply(job, reply)));
@@ -465,20 +431,4 @@ impl Fleet {
         });
         sender
     }
-}
-
-/// Returns a job, or `None` if the ledger does not have it.
-async fn find_job(buyer: &Buyer, job: &[u8]) -> Result<Option<v1::Job>> {
-    match buyer.client.job(job).await {
-        Err(error) if ["not_found", "data_loss"].contains(&error.name()) => Ok(None),
-        found => found.map(Some),
-    }
-}
-
-fn no_machines() -> Error {
-    Error::refused("no suitable machine is available").named("no_machines")
-}
-
-fn now_ms() -> u64 {
-    chrono::Utc::now().timestamp_millis().cast_unsigned()
 }

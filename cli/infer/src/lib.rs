@@ -14,7 +14,8 @@
 //! (`link`), and carries every sequence through a `pipeline` of stages. `training` uses the same
 //! fleet to fine-tune a model in stages, one `pass` at a time. With a model that is sold by use, each
 //! stream also keeps up an `allowance` of tokens. A training in stages is saved with a
-//! `training_proof`, which rests on the same signed `records` as a batch's proof.
+//! `training_proof`, which rests on the same signed `records` as a batch's proof. A [`ProgramFleet`] runs a
+//! program of the buyer's instead of a model, with the same `rentals` and `budget`.
 //!
 //! The crate never prints or prompts.
 #![forbid(unsafe_code)]
@@ -38,8 +39,10 @@ mod market;
 mod pass;
 mod pipeline;
 mod plan;
+mod program_fleet;
 mod queries;
 mod records;
+mod rentals;
 mod router;
 mod routing;
 mod run;
@@ -61,6 +64,7 @@ pub use input::{BatchInput, PromptOptions, read_input};
 pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
 pub use plan::{Placement, Plan, SHARE_E6, Workload};
+pub use program_fleet::{FleetJob, ProgramFleet};
 pub use router::{PendingRouter, Router, RouterStatus};
 pub use routing::{ReplicaCounts, RouterSettings};
 pub use run::{BatchRun, LatestJob, MarketTotals};

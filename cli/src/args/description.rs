@@ -115,7 +115,7 @@ describe! {
         "fetch": S::Fetch(_) => CONNECTS,
         "job": S::Job(
             Job::Run(_) | Job::Submit { .. } | Job::Retry { .. } | Job::Append(_)
-            | Job::Release { .. }
+            | Job::Release { .. } | Job::Fleet(_)
         ) => SPENDS,
         "job": S::Job(
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }

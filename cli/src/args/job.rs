@@ -31,6 +31,9 @@ const NOT_INTERACTIVE: [&str; 9] =
 pub(crate) enum JobCommand {
     /// Submit a program to run once or many times on your own and rented machines.
     Run(Box<RunArgs>),
+    /// Keep a program running on as many machines as the parent process asks for. Python's executor uses this.
+    #[command(hide = true)]
+    Fleet(Box<RunArgs>),
     /// List the result of each task of an array job.
     Tasks {
         job: String,

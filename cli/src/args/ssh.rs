@@ -29,6 +29,9 @@ pub(crate) struct SshArgs {
     /// Connect the standard input and output to the task's SSH server, as OpenSSH's ProxyCommand.
     #[arg(long, conflicts_with = "command")]
     pub(crate) stdio: bool,
+    /// Start the program of a job of `job fleet`, instead of a shell.
+    #[arg(long, hide = true, conflicts_with_all = ["command", "config", "install_config", "stdio", "tty"])]
+    pub(crate) job_command: bool,
     /// Command to run in the task's shell; its words are joined with spaces. Without it, you
     /// get an interactive shell.
     #[arg(last = true, value_name = "COMMAND")]

@@ -29,7 +29,9 @@ pub(crate) async fn resolve_options(
 ) -> Result<()> {
     match subcommand {
         Subcommands::Run(args) => resolve_run(context, &mut args.run).await,
-        Subcommands::Job(JobCommand::Run(args)) => resolve_run(context, args).await,
+        Subcommands::Job(JobCommand::Run(args) | JobCommand::Fleet(args)) => {
+            resolve_run(context, args).await
+        }
         Subcommands::Infer(args) => {
             resolve_names(context, &mut args.model, true).await?;
             resolve_paths(context, &mut args.input, false).await

@@ -42,6 +42,7 @@ const ONLY_CANCELLED: &str = "A job that has not ended is only cancelled, and it
 pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<()> {
     match subcommand {
         JobCommand::Run(args) => array::run(context, *args).await,
+        JobCommand::Fleet(args) => super::fleet::run(context, *args).await,
         JobCommand::Tasks { job, failed, running } => {
             array::tasks(context, &job, failed, running).await
         }

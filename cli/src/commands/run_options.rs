@@ -12,6 +12,8 @@ use std::path::Path;
 
 /// The time for which an interactive task waits for a connection, in seconds.
 const ATTACH_WITHIN_S: u32 = 60;
+/// The same time for the task of a fleet, whose rental must end soon after its client has vanished.
+const FLEET_ATTACH_WITHIN_S: u32 = 25;
 
 /// How a single task is connected to this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +23,8 @@ pub(super) enum Attachment {
     Stdin,
     /// This process starts the task's command over a stream.
     Stream,
+    /// Another process of the caller does so.
+    Fleet,
 }
 
 /// Builds the array job that the options of `run` describe.
@@ -58,6 +62,11 @@ pub(super) async fn prepare(
     let is_named = args.name.is_some() || program.is_some() || args.image.is_some();
     // Names are public, so an encrypted job is not named after its program.
     let ArraySpec { name, .. } = ArraySpec::new(program.filter(|_| args.trust.is_empty()));
+    let attach_within_s = match attachment {
+        Attachment::Stream => Some(ATTACH_WITHIN_S),
+        Attachment::Fleet => Some(FLEET_ATTACH_WITHIN_S),
+        Attachment::None | Attachment::Stdin => None,
+    };
     // Every field is listed, so that a new key of job files cannot be forgotten here.
     let spec = ArraySpec {
         name: args.name.unwrap_or(name),
@@ -84,8 +93,7 @@ pub(super) async fn prepare(
         workdir: args.workdir,
         entrypoint: args.entrypoint.map(Entrypoint::Program),
         offers_stdin: attachment == Attachment::Stdin,
-        interaction: (attachment == Attachment::Stream)
-            .then_some(v1::Interaction { idle_s: ATTACH_WITHIN_S, runs_command: true }),
+        interaction: attach_within_s.map(|idle_s| v1::Interaction { idle_s, runs_command: true }),
         requirements: args.requirements,
         uv: args.uv,
         internet: args.internet,

@@ -46,6 +46,11 @@ const ESCAPED: u32 = 255;
 
 /// Implements `ssh JOB [-- COMMAND]`.
 pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode> {
+    if args.job_command {
+        let job = context.resolve_id(IdKind::Job, &args.target.job).await?;
+        let attached = attach_to_new_job(context, &job, SessionProgram::Job, false).await;
+        return attached.map(ExitCode::from);
+    }
     let (task, job) = find_task(context, &args.target).await?;
     if args.config {
         return config::print(context, &task, &job).await.map(|()| ExitCode::SUCCESS);

@@ -19,7 +19,7 @@ const JOB_CLOSED: &str = "job_closed";
 #[derive(Debug)]
 #[must_use = "the jobs run only after `submit`"]
 pub struct ArrayPlan {
-    arrays: Vec<PreparedArray>,
+    pub(super) arrays: Vec<PreparedArray>,
 }
 
 /// An array job that the cluster has accepted.

@@ -1,11 +1,12 @@
 //! Submits a fleet's samples to the ledger, follows their checks, and rents verifiers for them.
 
-use super::{Fleet, FleetEvent, TAKEOVER_TIME, find_job};
+use super::{Fleet, FleetEvent, TAKEOVER_TIME};
 use crate::{
     fleet_store::{CheckCounts, Rental},
     market::checks_of,
     pipeline::Sample,
     plan::BILLED_S_MIN,
+    rentals::find_job,
 };
 use matrixai_client::{ErrorKind, JobState, Result, format::short_id};
 use matrixai_proto::v1::command::Kind;
@@ -70,7 +71,7 @@ impl Fleet {
             self.spare.is_empty() && self.checks.jobs.values().any(|of| of.counts.pending > 0);
         let is_needed = self.store.is_some() && (is_waiting || !self.held.is_empty());
         self.budget.borrow_mut().check_reserve = if is_needed {
-            reserved_amount(2 * self.price_max, BILLED_S_MIN, self.fee_bp)
+            reserved_amount(2 * self.price_max, BILLED_S_MIN, self.rentals.fee_bp())
         } else {
             0
         };
