@@ -18,6 +18,7 @@ use std::{
     fs,
     path::PathBuf,
     process::{Command, Stdio},
+    time::{Duration, Instant},
 };
 use tempfile::TempDir;
 
@@ -27,6 +28,8 @@ const CHAT: &str = "chat/completions";
 struct Site {
     home: PathBuf,
     cluster: String,
+    /// The file with the key that pays for rented models.
+    key_file: &'static str,
     _temporary: Option<TempDir>,
 }
 
@@ -37,6 +40,7 @@ impl Site {
         let site = Self {
             home: home.path().into(),
             cluster: "127.0.0.1:1".to_owned(),
+            key_file: "buyer.key",
             _temporary: Some(home),
         };
         site.run("add --here --model model.gguf --name m --threads 1 --price 1000").unwrap();
@@ -47,6 +51,7 @@ impl Site {
         Self {
             home: cluster.home.path().into(),
             cluster: cluster.addresses().join(","),
+            key_file: "buyer.key",
             _temporary: None,
         }
     }
@@ -56,7 +61,7 @@ impl Site {
         command
             .env_clear()
             .current_dir(&self.home)
-            .envs([("MATRIXAI_CLUSTER", &*self.cluster), ("MATRIXAI_KEY", "buyer.key")]);
+            .envs([("MATRIXAI_CLUSTER", &*self.cluster), ("MATRIXAI_KEY", self.key_file)]);
         command.args(["gateway", "--data", "site", "--output", "json"]).args(line.split(' '));
         command
     }
@@ -363,15 +368,42 @@ fn an_alias_has_the_price_and_the_permissions_of_its_model() {
     assert_eq!(status(), 404);
 }
 
+/// Waits until requests are refused, and checks that the refusal is prompt and names the state of the gateway's key.
+fn assert_refused_for_own_key(server: &Server, key: &str, name: &str) {
+    let is_refused = || {
+        let started = Instant::now();
+        let (status, response) = server.request(CHAT, Some(key), &chat(0));
+        if status == 200 {
+            return false;
+        }
+        let reason = format!("the key that pays for this model ({name})");
+        assert!(status == 503 && response.to_string().contains(&reason), "{response}");
+        // A request that lacks a machine for another reason waits for 30 seconds.
+        assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
+        true
+    };
+    until("a request is refused", is_refused);
+    assert!(is_refused());
+}
+
 #[test]
-fn a_rented_model_is_updated_without_refusing_a_request() {
+fn a_members_rented_model_is_updated_under_load_and_answers_only_while_its_key_is_valid() {
     let cluster = market(&["0.2"; 2], 2);
-    let site = Site::on(&cluster);
+    buyer(&cluster, "access add gateway --role submit --daily-budget 5 --out member.key").unwrap();
+    let site = Site { key_file: "member.key", ..Site::on(&cluster) };
     site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
     let (key, server) = (site.key("add team"), site.start());
     until("the model is loaded", || site.model()["state"] == "idle");
     fs::write(site.home.join("second.gguf"), random_model(2)).unwrap();
     update_under_load(&site, &server, &key, "update m --model second.gguf");
+
+    buyer(&cluster, "access update gateway --expires 1s").unwrap();
+    assert_refused_for_own_key(&server, &key, "key_expired");
+    buyer(&cluster, "access update gateway --expires 1h").unwrap();
+    assert_eq!(refusal(&server, &key), (200, Value::Null));
+    buyer(&cluster, "access revoke gateway").unwrap();
+    assert_refused_for_own_key(&server, &key, "key_revoked");
+    until("the list has the reason", || site.model().to_string().contains("key_revoked"));
     server.stop("-TERM");
     cluster.assert_conserved();
 }

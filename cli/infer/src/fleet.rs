@@ -20,7 +20,7 @@ use crate::{
     },
     routing::SlotId,
 };
-use matrixai_client::{Error, ErrorKind, JobState, Result};
+use matrixai_client::{Error, ErrorKind, JobState, Result, rpc::is_denied};
 use matrixai_proto::v1;
 use std::{
     cell::RefCell,
@@ -242,7 +242,12 @@ impl Fleet {
     async fn handle(&mut self, command: FleetCommand) -> Result<()> {
         match command {
             FleetCommand::Provide(slot, layers) => {
-                if let Err(error) = self.provide(slot, layers).await {
+                if let Err(mut error) = self.provide(slot, layers).await {
+                    // An invalid key cannot release its earlier rentals, which then hide the cause
+                    // behind a lack of machines or of budget.
+                    if error.kind() == ErrorKind::Refused && !is_denied(&error) {
+                        error = self.buyer.key_refusal().await.unwrap_or(error);
+                    }
                     // The waiting requests are refused according to the status.
                     self.save().ok();
                     self.events.send(FleetEvent::Unavailable(slot, error)).ok();
@@ -370,7 +375,9 @@ impl Fleet {
                     };
                     return Ok((job, self.connect(rental)));
                 }
-                Err(error) if error.kind() == ErrorKind::Refused => last = error,
+                Err(error) if error.kind() == ErrorKind::Refused && !is_denied(&error) => {
+                    last = error
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -366,6 +366,18 @@ impl Buyer {
         Ok(all)
     }
 
+    /// Returns the refusal that every command would get because the buyer's key was revoked or has
+    /// expired. Returns `None` if the key is valid, or if the cluster cannot tell.
+    pub(crate) async fn key_refusal(&self) -> Option<Error> {
+        let (name, fate) = match self.client.account(&self.signer.public_key()).await {
+            Ok(account) if account.key_status == "revoked" => ("key_revoked", "was revoked"),
+            Ok(account) if account.key_status == "expired" => ("key_expired", "has expired"),
+            // A closed network refuses the read itself.
+            read => return read.err().filter(matrixai_client::rpc::is_denied),
+        };
+        Some(Error::refused(format!("refused ({name}): this delegated key {fate}")).named(name))
+    }
+
     /// Ends a job and its rentals, unless it has ended already.
     pub(crate) async fn cancel(&self, job: &[u8]) -> Result<()> {
         match self

@@ -9,7 +9,7 @@ use crate::{
     pipeline::{Completion, Pipeline, Sample, Sequence, StageMachine},
 };
 use matrixai_answers::PinnedModel;
-use matrixai_client::Error;
+use matrixai_client::{Error, rpc::is_denied};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, philox::Draw, spec::E6};
 use matrixai_server::RemoteEvent;
@@ -185,7 +185,9 @@ impl Routing {
             RoutingEvent::Unavailable((number, stage), error) => {
                 if let Some(replica) = self.replicas.get_mut(&number) {
                     replica.slots[stage] = Slot::Vacant(now + RETRY_AFTER);
-                    if is_final(&error) || now - replica.active_at > UNAVAILABLE_MAX {
+                    // A key can be renewed, so the next sequence causes a new attempt.
+                    let would_recur = is_final(&error) || is_denied(&error);
+                    if would_recur || now - replica.active_at > UNAVAILABLE_MAX {
                         self.give_up(number, error);
                     }
                 }
@@ -327,9 +329,18 @@ impl Routing {
         self.remove_replica(number);
         self.paused_until = self.now + UNAVAILABLE_MAX;
         if self.replicas.is_empty() {
+            // A server's clients would mistake the cluster's wording for a refusal of their API key.
+            let reason = match is_denied(&error) {
+                true => format!(
+                    "the cluster no longer accepts the key that pays for this model ({}), so its \
+                     operator must renew or replace that key",
+                    error.name()
+                ),
+                false => error.message().to_owned(),
+            };
             for sequence in self.waiting.drain(..) {
                 // The recipient may have left.
-                sequence.events.send(RemoteEvent::Unavailable(error.message().to_owned())).ok();
+                sequence.events.send(RemoteEvent::Unavailable(reason.clone())).ok();
             }
             (self.failure, self.failed_at) = (Some(error), self.now);
         }
