@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    harness::{Cluster, PROGRAM, person::Person},
+    harness::{Cluster, PROGRAM, https::get_plain, person::Person},
     inference::{chat, random_model},
     serving::Server,
 };
@@ -11,9 +11,9 @@ use std::fs;
 
 const TINY: &str = "train --data counting.txt --layers 1 --width 32 --vocabulary 257 --sequence 16 --steps 16 --batch 4";
 
-/// Asserts that a training has settled in-house with these checks, and that its whole proof holds.
+/// Asserts that a training has settled in-house with these checks, and that its whole proof holds. Returns its id.
 #[track_caller]
-fn assert_in_house(member: &Person, command: &str, directory: &str, checked: &str) {
+fn assert_in_house(member: &Person, command: &str, directory: &str, checked: &str) -> String {
     let receipt = member.json(&format!("{command} --out {directory}"), "");
     assert!(receipt["state"] == "settled" && receipt["in_house"] == true, "{receipt}");
     assert_eq!(
@@ -24,6 +24,7 @@ fn assert_in_house(member: &Person, command: &str, directory: &str, checked: &st
     let found = member.json(&format!("proof verify {directory} --all"), "");
     assert!(found["holds"] == true && found["confirmed"]["verifiers"].is_null(), "{found}");
     assert!(found["not_checked"]["verifiers"].as_str().unwrap().contains("in-house"), "{found}");
+    receipt["job"].as_str().unwrap().to_owned()
 }
 
 #[test]
@@ -40,12 +41,19 @@ fn a_member_without_money_trains_infers_and_serves_on_lent_machines() {
     let table = "train --data houses.csv --label kind --rounds 2";
 
     lab.stdout_of("machine lend", &member.account);
-    let refused = member.run(table, "");
-    assert!(
-        refused.status == 1 && refused.stderr.contains(&format!("machine borrow {}", lab.account)),
-        "{refused:?}"
-    );
+    for (command, status) in
+        [(table, 1), ("run -d --name early --no-folder -- true", 0), ("machine list", 0)]
+    {
+        let (ended, advice) = (member.run(command, ""), format!("machine borrow {}", lab.account));
+        assert!(ended.status == status && ended.stderr.contains(&advice), "{command}: {ended:?}");
+    }
+    member.stdout_of("stop early", "");
     member.stdout_of("machine borrow", &lab.account);
+    let listed = member.run("machine list", "").stderr;
+    assert!(
+        listed.contains(&format!("run on those of account {}", &lab.account[..10])),
+        "{listed}"
+    );
     member.stdout_of("access add ann --role submit --out ann.key", "");
     let key = member.directory.join("ann.key").display().to_string();
     member
@@ -67,7 +75,13 @@ fn a_member_without_money_trains_infers_and_serves_on_lent_machines() {
         "{TINY} --own-machines --where machine==\"{}\"",
         cluster.workers[0].text("machine")
     );
-    assert_in_house(&member, &format!("{alone} --sync rounds"), "rounds", "no");
+    let job = assert_in_house(&member, &format!("{alone} --sync rounds"), "rounds", "no");
+    // The ledger records its storage checks as disputes, but the page must not alarm the user with them.
+    let checks = member.json("dispute list", "");
+    assert!(checks.as_array().unwrap().iter().any(|of| of["job"] == job), "{checks}");
+    let url = format!("http://{}/jobs/{job}", cluster.coordinators[0].text("web"));
+    let (status, page) = get_plain(&url, None);
+    assert!(status == 200 && !page.contains("Dispute"), "{page}");
     assert_in_house(&member, &format!("{alone} --sync step"), "alone", "no");
 
     let batch = member

@@ -1,7 +1,7 @@
 //! An organisation's daily work: delegated keys, usage reports, and the administration of a closed network.
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
-use crate::harness::{Cluster, PROGRAM, minor, person::Person, until};
+use crate::harness::{Cluster, PROGRAM, https::get_plain, minor, person::Person, until};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -58,11 +58,47 @@ fn members_use_a_worker_that_demands_its_owners_signature() {
         [1, 2]
     );
     assert!(ann.json("job tasks count", "")[0]["cpu_us"].as_u64().unwrap() > 1_000);
+    let recurring = an_expiry_ends_run_but_not_its_job(&lab);
     lab.stdout_of("access update viewer --role submit", "");
     assert_eq!(viewer.stdout_of("run --no-folder -- echo promoted", ""), "promoted\n");
 
     encrypted_jobs_and_volumes_work(&lab, &ann, &ben);
     revocation_ends_an_open_shell(&lab, &ann, &ben);
+
+    // This check comes last, because the job is due only at the next full minute.
+    cluster.wait_for_event("job.not_submitted", &recurring);
+    let listed = lab.run("ps --name tick", "");
+    assert!(
+        listed.stdout.contains("scheduled (last run refused)")
+            && listed.stderr.contains("key has expired"),
+        "{listed:?}"
+    );
+}
+
+/// Lets a member's key expire, and returns the id of its recurring job.
+fn an_expiry_ends_run_but_not_its_job(lab: &Person) -> String {
+    let guest = lab.add_member("guest", "--role submit");
+    let mut schedule = guest.command(PROGRAM);
+    schedule.args(["run", "-d", "--name=tick", "--no-folder", "--every=* * * * *", "--", "true"]);
+    let recurring = String::from_utf8(schedule.output().unwrap().stdout).unwrap();
+    let listed = lab.stdout_of("ps --name tick", "");
+    assert!(listed.contains("scheduled") && !listed.contains("refused"), "{listed}");
+    let mut command = guest.command(PROGRAM);
+    command.args(["run", "--name=outlasting", "--no-folder", "--", "sh", "-c"]);
+    command.arg("while echo tick; do sleep 1; done");
+    let mut run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    BufReader::new(run.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+    lab.stdout_of("access update guest --expires 1s", "");
+    let (ended, job) = (run.wait_with_output().unwrap(), lab.json("job status outlasting", ""));
+    let (error, id) = (String::from_utf8_lossy(&ended.stderr), job["job"].as_str().unwrap());
+    assert!(
+        error.contains("key_expired")
+            && error.contains(&format!("does not stop job {}", &id[..10])),
+        "{ended:?}"
+    );
+    assert_eq!((ended.status.code(), &job["state"]), (Some(1), &json!("running")));
+    lab.stdout_of("stop", id);
+    recurring.trim().to_owned()
 }
 
 fn encrypted_jobs_and_volumes_work(lab: &Person, ann: &Person, ben: &Person) {
@@ -153,6 +189,7 @@ fn an_operator_runs_a_closed_network() {
 
     let found = team.json("job list --mine --member =ci --project nightly --since 1h", "");
     assert!(found.as_array().unwrap().len() == 1 && found[0]["name"] == "old", "{found}");
+    scripts_read_a_job_with_a_token(&cluster, &ci, found[0]["job"].as_str().unwrap());
     reports_count_free_work(&team, &machines);
     administrators_stop_work(&operator, &machines, &ci, &cluster.workers[0].text("machine"));
 
@@ -166,6 +203,18 @@ fn an_operator_runs_a_closed_network() {
     operator.stdout_of("audit --from genesis", "");
     recovery.stdout_of(&format!("account recover {} recovered.key", team.account), "");
     assert_eq!(team.refusal("ps"), "key_retired");
+}
+
+fn scripts_read_a_job_with_a_token(cluster: &Cluster, member: &Person, job: &str) {
+    let url =
+        |digits: &str| format!("http://{}/api/jobs/{digits}", cluster.coordinators[0].text("web"));
+    let token = member.stdout_of("access token", "");
+    let get = |digits: &str| get_plain(&url(digits), Some(token.trim()));
+    until("this coordinator has the job", || get(job).0 == 200);
+    assert_eq!(get(&job[..10]).1.parse::<Value>().unwrap()["job"], job);
+    assert_eq!(get(&job[..3]).0, 404);
+    let (status, refusal) = get_plain(&url(job), None);
+    assert!(status == 401 && refusal.contains("`matrixai access token`"), "{status}: {refusal}");
 }
 
 fn reports_count_free_work(team: &Person, machines: &Person) {

@@ -16,7 +16,7 @@ pub use crate::query::all_of;
 pub(crate) use disputes::is_affordable;
 pub use disputes::{OLDER_WORKER_VOTE, PLAYS_DISPUTES, plays_disputes, program_vote_text};
 pub use earlier::{EarlierRentals, rentals_by_job};
-pub use in_house::{InHouseMachines, RentalObstacle};
+pub use in_house::{InHouseMachines, Lenders, RentalObstacle};
 pub use owners::{
     OWNERS_WANTED, Owned, count_owners, further_verifiers, owners_first, sole_verifying_owner,
 };

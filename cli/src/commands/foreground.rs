@@ -16,7 +16,7 @@ use crate::{
     stdin::{self, Forwarder, Spool},
 };
 use matrixai_client::{
-    Client, Error, JobState, Result,
+    Client, Error, JobState, Result, Signer,
     array::{PreparedArray, has_outputs, succeeded, task_index},
     format::short_id,
 };
@@ -34,6 +34,14 @@ const SIGNALLED: u8 = 128;
 /// The exit status for a job that did not complete although no task failed, for example because it
 /// was cancelled.
 const FAILED: u8 = 1;
+
+/// The destination of a finished job's output files.
+#[derive(Debug, Clone, Copy)]
+enum OutputDelivery {
+    None,
+    Bucket,
+    Download,
+}
 
 /// Implements `run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
@@ -78,7 +86,11 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let needs_setup = container
         .is_some_and(|container| container.image.is_some() || container.environment.is_some());
     let downloads_outputs = container.is_some() && prepared.bundle().is_some_and(has_outputs);
-    let uploads = uploads_outputs(&prepared);
+    let delivery = match (uploads_outputs(&prepared), downloads_outputs) {
+        (true, _) => OutputDelivery::Bucket,
+        (false, true) => OutputDelivery::Download,
+        (false, false) => OutputDelivery::None,
+    };
     prepared.url_warning().filter(|_| detach).inspect(|warning| output::note(warning));
     let (client, signer) = (context.client().await?, context.signer()?);
     let mut is_streamed = false;
@@ -146,10 +158,21 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         on_detach,
     )
     .await?;
+    let finished = finish(context, (&client, &signer), (id, &arrays[0]), delivery).await;
+    finished.map_err(|error| waiting::name_unfollowed_jobs(error, &ids))
+}
+
+/// Reports the end of a job whose output has been forwarded, delivers its files and returns its exit status.
+async fn finish(
+    context: &CliContext,
+    (client, signer): (&Client, &Signer),
+    (id, array): (&[u8], &PreparedArray),
+    delivery: OutputDelivery,
+) -> Result<ExitCode> {
     // A machine's last report on the job's tasks may arrive before the job is closed.
     let job = client.follow(id, |_| ()).await?;
-    if rent.is_some() {
-        array::print_rental_cost(&client, &signer, id).await?;
+    if array.command.rent.is_some() {
+        array::print_rental_cost(client, signer, id).await?;
     }
     let royalties = matrixai_views::royalty_text(&job).inspect(|text| output::note(text));
     if let Some(verified) = job.array.as_ref().and_then(VerifiedJob::of) {
@@ -161,16 +184,14 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             ));
         }
     }
-    let checked = array::judge_checks(&job, &arrays[0]);
-    let fetched = if uploads {
-        fetch::copy_to_bucket(&client, &job).await?
-    } else if downloads_outputs {
-        Some(fetch::download_outputs(context, &client, &job).await?)
-    } else {
-        None
+    let checked = array::judge_checks(&job, array);
+    let fetched = match delivery {
+        OutputDelivery::Bucket => fetch::copy_to_bucket(client, &job).await?,
+        OutputDelivery::Download => Some(fetch::download_outputs(context, client, &job).await?),
+        OutputDelivery::None => None,
     };
-    warn_about_old_worker(&client, id, &arrays[0]).await?;
-    let failed = first_failed(&client, &job).await?;
+    warn_about_old_worker(client, id, array).await?;
+    let failed = first_failed(client, &job).await?;
     let status = if checked.is_ok() { status_of(&job, failed.as_ref()) } else { FAILED };
     if context.format == Format::Json {
         let mut value = array::all_values(&[client.with_bundle_fields(job.clone()).await]);
@@ -181,7 +202,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         if let Err(unchecked) = &checked {
             value["error"] = crate::error::to_json(unchecked);
         }
-        value["results"] = records::results(&client, id).await?;
+        value["results"] = records::results(client, id).await?;
         output::json(&value);
     }
     matrixai_views::unsaved_volumes_text(&job).inspect(|text| output::note(text));

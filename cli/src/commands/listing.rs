@@ -7,7 +7,7 @@ use crate::{
 };
 use futures::{StreamExt as _, stream};
 use matrixai_client::{
-    Client, Error, Result, Signer,
+    Client, Error, JobState, Result, Signer,
     access::is_submitter,
     format::{bytes, short_id},
     ids::IdKind,
@@ -178,7 +178,7 @@ async fn show(
             let mut row = vec![
                 short_id(&job.id),
                 job.name.clone(),
-                displayed_state(job).to_owned(),
+                state_column(job),
                 done_column(job),
                 format!("{} ago", age(now_ms.saturating_sub(job.submitted_ms) / 1_000)),
                 took.unwrap_or_else(|| "–".to_owned()),
@@ -198,7 +198,23 @@ async fn show(
         head.extend(has_checks.then_some("checks"));
         output::table(&head, &jobs.iter().map(row).collect::<Vec<_>>())
     });
+    if context.format == output::Format::Table {
+        for job in jobs.iter().filter(|job| is_last_run_refused(job)) {
+            output::note(&format!("job {}: {}", short_id(&job.id), job.reason));
+        }
+    }
     Ok(())
+}
+
+/// Returns whether a listed job recurs and could not submit its last run. Lists give other recurring
+/// jobs no reason.
+fn is_last_run_refused(job: &v1::Job) -> bool {
+    JobState::of(job) == JobState::Scheduled && !job.reason.is_empty()
+}
+
+fn state_column(job: &v1::Job) -> String {
+    let remark = if is_last_run_refused(job) { " (last run refused)" } else { "" };
+    format!("{}{remark}", displayed_state(job))
 }
 
 /// Summarises the progress of any kind of job.

@@ -2,7 +2,12 @@
 
 use super::{CliContext, enrol, market::list, revoke};
 use crate::{args::MachineCommand, output};
-use matrixai_client::{Result, ask, ids::IdKind};
+use matrixai_client::{
+    Result, ask,
+    format::{count, short_id},
+    ids::IdKind,
+    market::Lenders,
+};
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
 
@@ -90,18 +95,37 @@ async fn list_own(context: &CliContext) -> Result<()> {
     let machines = client.machines_of(owner.clone()).await?;
     list::show(context, &machines, &client.list_offers(false).await?);
     // An older cluster has no disputes.
-    let of_owner = v1::ListDisputesRequest { account: owner, ..Default::default() };
+    let of_owner = v1::ListDisputesRequest { account: owner.clone(), ..Default::default() };
     let disputes = client.disputes(of_owner).await.unwrap_or_default();
     for line in machines.iter().flat_map(|machine| describe_disputes(machine, &disputes)) {
         output::note(&line);
     }
     if machines.is_empty() {
+        explain_empty_list(&client.lenders(&owner).await.unwrap_or_default());
+    }
+    Ok(())
+}
+
+/// Tells an account without a machine of its own where its jobs can run.
+fn explain_empty_list(lenders: &Lenders) {
+    if let Some(lender) = lenders.accepted.first() {
+        let others = match lenders.accepted.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {}", count(more as u64, "other account")),
+        };
+        output::note(&format!(
+            "This account owns no machine, but its jobs run on those of account {}{others}. \
+             `matrixai machine loans` shows the loans.",
+            short_id(lender)
+        ));
+    } else if let Some(advice) = lenders.acceptance_advice() {
+        output::note(&format!("This account owns no machine. {advice}"));
+    } else {
         output::hint(
             "This account has no machine. `matrixai market list` shows the machines that others \
              offer.",
         );
     }
-    Ok(())
 }
 
 /// Describes a machine's newest dispute, and all others in which its money is still at stake.
@@ -119,8 +143,8 @@ fn describe_disputes(machine: &v1::Machine, disputes: &[v1::Dispute]) -> Vec<Str
     let describe = |(_, (role, dispute)): (usize, (&str, &v1::Dispute))| {
         format!(
             "Machine {} is the {role} in dispute {}: {}.",
-            matrixai_client::format::short_id(&machine.id),
-            matrixai_client::format::short_id(&dispute.id),
+            short_id(&machine.id),
+            short_id(&dispute.id),
             matrixai_views::DisputeView::from(dispute).status_text()
         )
     };

@@ -5,7 +5,7 @@ mod rental;
 
 use super::CliContext;
 use crate::output;
-use matrixai_client::{Client, Error, Result, format::short_id, money::wire_mai};
+use matrixai_client::{Client, Error, Result, format::short_id, money::wire_mai, rpc};
 use matrixai_proto::v1::{self, command::Kind};
 use rental::RentalPhase;
 use std::{future::Future, io::IsTerminal as _, time::Duration};
@@ -35,7 +35,18 @@ pub(super) async fn print_obstacle(
         return String::new();
     }
     print_wait_reason(job, &reply.reason);
+    if reply.fit == 0
+        && rental_order.is_none()
+        && let Some(advice) = loan_advice(client, job).await
+    {
+        output::note(&advice);
+    }
     reply.reason
+}
+
+/// Explains how the job's owner accepts a loan of machines, if one awaits acceptance.
+async fn loan_advice(client: &Client, job: &[u8]) -> Option<String> {
+    client.lenders(&client.job(job).await.ok()?.owner).await.ok()?.acceptance_advice()
 }
 
 fn print_wait_reason(job: &[u8], reason: &str) {
@@ -156,23 +167,26 @@ async fn explain_job(client: &Client, job: &[u8]) -> v1::ExplainArrayReply {
 
 /// Runs `work` until it finishes or the user presses Ctrl-C. Ctrl-C exits this process and leaves
 /// the jobs running; a second one cancels them. `on_exit` runs before the process exits.
+///
+/// # Errors
+/// Fails if `work` does. The error then names the jobs as described for [`name_unfollowed_jobs`].
 pub(super) async fn interruptible<T>(
     context: &CliContext,
     client: &Client,
     jobs: &[Vec<u8>],
-    work: impl Future<Output = T>,
+    work: impl Future<Output = Result<T>>,
     on_exit: impl Future<Output = ()>,
-) -> T {
+) -> Result<T> {
     tokio::select! {
         biased;
-        done = work => return done,
+        done = work => return done.map_err(|error| name_unfollowed_jobs(error, jobs)),
         pressed = ctrl_c() => if pressed.is_err() {
             // The handler could not be installed, so Ctrl-C keeps its default effect of ending the
             // process.
             std::future::pending::<()>().await;
         },
     }
-    let ids = jobs.iter().map(|job| short_id(job)).collect::<Vec<_>>().join(" ");
+    let ids = short_ids(jobs);
     let goes = if jobs.len() == 1 { format!("job {ids} goes") } else { format!("jobs {ids} go") };
     output::note(&format!(
         "\n{goes} on. `matrixai logs -f JOB` shows the output, and `matrixai stop {ids}` cancels."
@@ -188,6 +202,29 @@ pub(super) async fn interruptible<T>(
         }
     }
     std::process::exit(INTERRUPTED)
+}
+
+/// Adds the submitted jobs to an error that says that the user's key can no longer follow them, for
+/// example because it has expired. Any other error is unchanged.
+pub(super) fn name_unfollowed_jobs(error: Error, jobs: &[Vec<u8>]) -> Error {
+    if !rpc::is_denied(&error) {
+        return error;
+    }
+    let ids = short_ids(jobs);
+    error.with_hint(match jobs {
+        [_] => format!(
+            ". This does not stop job {ids}. With a valid key, `matrixai logs -f {ids}` shows its \
+             output, and `matrixai stop {ids}` cancels it"
+        ),
+        _ => format!(
+            ". This does not stop jobs {ids}. With a valid key, `matrixai logs -f JOB` shows their \
+             output, and `matrixai stop {ids}` cancels them"
+        ),
+    })
+}
+
+fn short_ids(jobs: &[Vec<u8>]) -> String {
+    jobs.iter().map(|job| short_id(job)).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) async fn stop(context: &CliContext, client: &Client, jobs: &[Vec<u8>]) -> Result<()> {

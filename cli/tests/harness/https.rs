@@ -1,4 +1,4 @@
-//! An HTTPS client that trusts one CA, and certificates from a CA that stands for a public one.
+//! A plain HTTP client, an HTTPS client that trusts one CA, and certificates from a CA that stands for a public one.
 
 use super::person::Person;
 use std::{
@@ -43,4 +43,16 @@ pub fn share_page(ca: &Path, url: &str, user: &Person) -> String {
     let (key, port) =
         (user.json("account key", "")["key"].clone(), url.rsplit_once(':').unwrap().1);
     get(ca, &format!("{url}/share"), &format!("key{port}={}", key.as_str().unwrap())).unwrap()
+}
+
+/// Requests a page without TLS, optionally with a bearer token, and returns its status and its text.
+pub fn get_plain(url: &str, token: Option<&str>) -> (u16, String) {
+    let agent: ureq::Agent =
+        ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().into();
+    let mut request = agent.get(url);
+    if let Some(token) = token {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    let mut response = request.call().unwrap();
+    (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
 }

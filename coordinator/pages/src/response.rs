@@ -78,7 +78,8 @@ pub fn error_response(request: &HttpRequest, status: StatusCode, sentence: &str)
 /// Builds the response to a program whose request has no valid membership claim.
 pub fn unauthorized_response(reason: &str) -> HttpResponse {
     let error = format!(
-        "{} Send a valid membership claim in the header `Authorization: Bearer HEX`.",
+        "{} Send the header `Authorization: Bearer TOKEN`, with the token that `matrixai access \
+         token` prints for a valid key.",
         sentence(reason)
     );
     unauthorized(HttpResponse::Ok().json(json!({ "error": error })))

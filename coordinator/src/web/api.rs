@@ -152,7 +152,23 @@ fn unavailable(status: &tonic::Status) -> HttpResponse {
     HttpResponse::ServiceUnavailable().json(json!({ "error": status.message() }))
 }
 
-/// Serves `GET /api/jobs/ID`: one job, with its live progress if it is step-synchronous.
+/// Returns up to two jobs whose ids start with these digits. A full id is returned without a search.
+async fn jobs_with_prefix(shared: &Shared, digits: &str) -> Result<Vec<JobId>, tonic::Status> {
+    if let Some(id) = id_of(digits) {
+        return Ok(vec![JobId(id)]);
+    }
+    let request =
+        v1::FindIdRequest { kind: "job".to_owned(), digits: digits.to_owned(), owner: Vec::new() };
+    let found =
+        shared.read_records(shared.stale_view()?, move |reader| convert::ids(reader, &request));
+    match found.await {
+        Err(status) if status.code() == tonic::Code::InvalidArgument => Ok(Vec::new()),
+        found => Ok(found?.into_iter().filter_map(|id| id.try_into().ok().map(JobId)).collect()),
+    }
+}
+
+/// Serves `GET /api/jobs/ID`: one job, with its live progress if it is step-synchronous. The id may be
+/// shortened to a unique prefix of at least four digits.
 pub(super) async fn job(
     shared: Data<Shared>,
     site: Data<Site>,
@@ -160,7 +176,15 @@ pub(super) async fn job(
     request: HttpRequest,
 ) -> HttpResponse {
     let site = site.with_membership(membership_claim(&request).as_deref());
-    let job = match shared.stale_view().ok().zip(id_of(&id).map(JobId)) {
+    let id = match jobs_with_prefix(&shared, &id).await.as_deref() {
+        Ok([_, _, ..]) => {
+            let error = "more than one job has an id with this prefix: use more digits";
+            return HttpResponse::NotFound().json(json!({ "error": error }));
+        }
+        Ok(found) => found.first().copied(),
+        Err(status) => return unavailable(status),
+    };
+    let job = match shared.stale_view().ok().zip(id) {
         Some((view, id)) => match shared.with_job(view, id).await {
             Ok(state) => convert::AnyJob::by_id(&state, id).map(|job| job.to_wire(&state)),
             Err(status) => return unavailable(&status),

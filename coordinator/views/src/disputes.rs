@@ -189,6 +189,12 @@ impl From<&v1::DisputeFinding> for DisputeFindingView {
     }
 }
 
+/// Returns whether a dispute is only the coordinators' check that a segment's inputs are stored, and has
+/// found no fault. Such a check has no challenger, and every training on one machine has some.
+pub fn is_routine_storage_check(dispute: &v1::Dispute) -> bool {
+    dispute.challenger.is_none() && matches!(dispute.verdict.as_str(), "" | "stored" | "dropped")
+}
+
 fn known_hex(bytes: &[u8]) -> Option<String> {
     (!bytes.is_empty()).then(|| hex::encode(bytes))
 }

@@ -33,6 +33,7 @@ pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{age, list, mai, sorted, steps_before, ut};
 pub use disputes::{
     DisputeEscrowView, DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView,
+    is_routine_storage_check,
 };
 pub use inference::ModelJob;
 pub use job::{

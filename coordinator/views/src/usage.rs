@@ -104,6 +104,9 @@ impl UsageReport<'_> {
 
 /// Quotes a name, and puts an apostrophe before whatever a spreadsheet could run as a formula. Where the list
 /// separator is a semicolon, a cell can also start after one.
+///
+/// `matrixai_tables::safe_cell` has a looser rule, because a table's cell may be a signed number. That crate
+/// would also bring the readers of Parquet and spreadsheet files into the pages.
 fn text_cell(name: &str) -> String {
     let escape = |part: &str| {
         let is_text = part.chars().next().is_none_or(char::is_alphanumeric);

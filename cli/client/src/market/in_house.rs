@@ -35,6 +35,23 @@ pub struct InHouseMachines {
     offering_lender: Option<Vec<u8>>,
 }
 
+/// The other accounts that lend their machines to an account.
+#[derive(Debug, Clone, Default)]
+pub struct Lenders {
+    /// The accounts whose loans have been accepted.
+    pub accepted: Vec<Vec<u8>>,
+    /// An account whose loan has not been accepted yet.
+    offering: Option<Vec<u8>>,
+}
+
+impl Lenders {
+    /// Returns the sentences that explain how to accept a loan, if one awaits acceptance.
+    pub fn acceptance_advice(&self) -> Option<String> {
+        let hint = acceptance_hint(self.offering.as_ref()?);
+        Some(format!("{hint}. In a team, that command needs the role admin."))
+    }
+}
+
 /// The conditions that each machine of an in-house training must meet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InHouseNeeds<'a> {
@@ -92,17 +109,32 @@ impl Client {
             .named("cluster_too_old"));
         }
         let account = self.own_account(signer).await?;
-        let request = v1::ListLoansRequest { account: account.clone() };
-        let loans = ask!(self, accounts_client::AccountsClient.list_loans, request)?;
-        let (accepted, unaccepted): (Vec<_>, Vec<_>) =
-            loans.borrowed.into_iter().chain(loans.offered).partition(|loan| loan.accepted);
+        let lenders = self.lenders(&account).await?;
         let mut machines = self.machines_of(account.clone()).await?;
-        for loan in accepted.into_iter().filter(|loan| loan.owner != account) {
-            machines.extend(self.machines_of(loan.owner).await?);
+        for lender in lenders.accepted {
+            machines.extend(self.machines_of(lender).await?);
         }
         machines.retain(|machine| machine.status != "revoked");
-        let offering_lender = unaccepted.into_iter().next().map(|loan| loan.owner);
-        Ok(InHouseMachines { account, machines, offering_lender })
+        Ok(InHouseMachines { account, machines, offering_lender: lenders.offering })
+    }
+
+    /// Lists the accounts that lend their machines to an account, or offer to do so.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable, or if the account does not exist.
+    pub async fn lenders(&self, account: &[u8]) -> Result<Lenders> {
+        let request = v1::ListLoansRequest { account: account.to_vec() };
+        let loans = ask!(self, accounts_client::AccountsClient.list_loans, request)?;
+        let mut lenders = Lenders::default();
+        for loan in loans.borrowed.into_iter().chain(loans.offered).filter(|of| of.owner != account)
+        {
+            if loan.accepted {
+                lenders.accepted.push(loan.owner);
+            } else {
+                lenders.offering.get_or_insert(loan.owner);
+            }
+        }
+        Ok(lenders)
     }
 
     /// Returns the reason why the signer could not reserve an amount in minor units, if there is one.

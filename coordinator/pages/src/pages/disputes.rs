@@ -9,7 +9,7 @@ use crate::{
     units,
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
-use matrixai_views::DisputeView;
+use matrixai_views::{DisputeView, is_routine_storage_check};
 use tonic::Code;
 
 /// The maximum number of disputes that a page shows.
@@ -49,13 +49,14 @@ impl Disputes {
         self.all.iter().any(|dispute| dispute.verdict.is_empty())
     }
 
-    /// Renders the section, which is empty if there are no disputes.
+    /// Renders the section, which is empty if there are no disputes other than routine storage checks.
     pub(super) fn section(&self) -> Html {
-        if self.all.is_empty() {
+        let listed = Vec::from_iter(self.all.iter().filter(|of| !is_routine_storage_check(of)));
+        if listed.is_empty() {
             return Html::default();
         }
-        let shown = self.all.iter().take(SHOWN_MAX).map(|dispute| self.entry(dispute)).collect();
-        let omitted = match self.all.len().saturating_sub(SHOWN_MAX) {
+        let shown = listed.iter().take(SHOWN_MAX).map(|dispute| self.entry(dispute)).collect();
+        let omitted = match listed.len().saturating_sub(SHOWN_MAX) {
             0 => Html::default(),
             count => note(&prose(&format!(
                 "This page omits {}, which `matrixai dispute list` shows.",
@@ -99,6 +100,7 @@ mod tests {
             job: vec![2; 20],
             subject: "segment 3".to_owned(),
             stage: "playing".to_owned(),
+            challenger: Some(v1::DisputeParty::default()),
             explanation: vec!["The <first> results differ.".to_owned()],
             ..Default::default()
         };
@@ -116,5 +118,13 @@ mod tests {
             assert!(page.contains(part), "{part} in {page}");
         }
         assert!(!section(both, false).contains("/jobs/"));
+    }
+
+    #[test]
+    fn a_storage_check_is_shown_only_if_it_has_failed() {
+        let check = |verdict: &str| v1::Dispute { verdict: verdict.into(), ..Default::default() };
+        assert_eq!(section(["", "stored", "dropped"].map(check).into(), false), "");
+        let page = section(["stored", "defender_lost"].map(check).into(), false);
+        assert!(page.contains("the defender lost") && !page.contains("are stored"), "{page}");
     }
 }

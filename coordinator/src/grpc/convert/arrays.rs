@@ -23,10 +23,12 @@ const FAILED_MAX: usize = 100;
 const PLANNED_MAX: usize = 1_000;
 
 /// Converts an array job to a `Job` message. With `whole`, the message includes the job's machines
-/// and the reason that it is waiting.
+/// and the reason that it is waiting. Without it, a recurring job has a reason only if its last run
+/// was refused, which lists point out.
 pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
-    let reason =
-        whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
+    let is_refused = !row.held && state.schedule(row.id).is_some_and(|of| !of.refused.is_empty());
+    let wait_reason = (whole || is_refused).then(|| state.array_wait_reason(row)).flatten();
+    let reason = wait_reason.unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
     let shown = shown_state(state, row);
     let (closed, fault) = closed.filter(|_| shown.closed()).unwrap_or_default();
