@@ -368,7 +368,13 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
     assert_eq!(settled.state, "settled", "{}", settled.reason);
     let job = hex::encode(settled.id);
     buyer(&market.cluster, &format!("proof make table --job {job}")).unwrap();
+    let subscriber = crate::portal::Subscriber::start(&market.cluster, "buyer.key");
     challenge(&market, "table", 1);
+    let decided = subscriber.first("dispute.decided");
+    assert_eq!(
+        [&decided["job"], &decided["subject"], &decided["verdict"]],
+        [job.as_str(), "segment 2", "defender_lost"]
+    );
     let receipt =
         Person::new(&market.cluster, "reader").stdout_of(&format!("job result {job}"), "");
     assert!(receipt.contains("Verified  no: the challenge of segment 2 was upheld"), "{receipt}");

@@ -6,13 +6,18 @@ mod notifications;
 mod servers;
 mod sign_on;
 
-use crate::harness::{Cluster, Process, client::submit_to_any};
+use crate::{
+    harness::{Cluster, Process, client::submit_to_any},
+    monitoring,
+};
 use matrixai_proto::{
     envelope::{COMMANDS, random},
     v1::{self, command::Kind},
 };
 use matrixai_transport::ReservedPort;
 use prost::Message as _;
+use serde_json::Value;
+use servers::Receiver;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -45,6 +50,35 @@ impl RunningPortal {
         );
         cluster.run(&["admin", "portal", &process.text("url"), "--key=operator.key"]);
         Self { process, directory, _port: port }
+    }
+
+    /// Returns the value of a series, whose name lacks the common prefix.
+    fn metric(&self, series: &str) -> f64 {
+        monitoring::metric(&self.process.text("address"), &format!("matrixai_portal_{series}"))
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.directory.join("log.txt")).unwrap()
+    }
+}
+
+/// A portal with one webhook, for the tests of events that are expensive to cause.
+pub(crate) struct Subscriber {
+    receiver: Receiver,
+    _portal: RunningPortal,
+}
+
+impl Subscriber {
+    /// Subscribes the account of a key file in the cluster's home directory.
+    pub(crate) fn start(cluster: &Cluster, key_file: &str) -> Self {
+        let (receiver, portal) = (Receiver::start(), RunningPortal::start(cluster, NOTIFICATIONS));
+        cluster.run(&["notify", "add", "--webhook", &receiver.url, "--key", key_file]);
+        Self { receiver, _portal: portal }
+    }
+
+    /// Waits for the first message of a type, stops the portal and returns the message's data.
+    pub(crate) fn first(self, kind: &str) -> Value {
+        self.receiver.data("/", kind).remove(0)
     }
 }
 

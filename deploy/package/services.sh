@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # deploy/try.sh runs this as root in a booted Debian with the package. It starts the services as the manual describes, and runs programs under their limits.
 set -euo pipefail
-trap 'echo "failed in line $LINENO"; journalctl --no-pager -n 40 -u matrixai-coordinator -u matrixai-worker -u matrixai-gateway' ERR
+trap 'echo "failed in line $LINENO"; journalctl --no-pager -n 40 -u matrixai-coordinator -u matrixai-worker -u matrixai-gateway -u matrixai-portal' ERR
 export HOME=/root
 cd /root
 
@@ -64,12 +64,18 @@ answers() {
 answers local
 answers remote
 
+echo "The portal starts with the package's settings, and reaches the cluster."
+systemctl enable --now matrixai-portal
+is_healthy() { busybox wget -qO- http://127.0.0.1:7660/health | grep -qx ok; }
+until_it_holds is_healthy
+
 echo "All services restart after kill -9, and stop on request."
-systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker matrixai-gateway
+systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker matrixai-gateway matrixai-portal
 until_it_holds matrixai cluster status
 test "$(matrixai run -- echo back)" = back
 until_it_holds answers remote
-systemctl stop matrixai-gateway
+until_it_holds is_healthy
+systemctl stop matrixai-gateway matrixai-portal
 systemctl stop matrixai-worker matrixai-coordinator
-test "$(systemctl show --value -p Result matrixai-gateway matrixai-worker matrixai-coordinator | grep -c success)" = 3
+test "$(systemctl show --value -p Result matrixai-gateway matrixai-portal matrixai-worker matrixai-coordinator | grep -c success)" = 4
 echo "the services work"

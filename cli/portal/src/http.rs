@@ -3,6 +3,7 @@
 use crate::{
     api::{self, StartRequest},
     errors::{parse, public_error},
+    health::Health,
     notify::Notifications,
     refusal,
     shared::Shared,
@@ -31,6 +32,7 @@ pub(crate) struct Handlers {
     pub(crate) shared: Arc<Shared>,
     pub(crate) sign_on: Option<SignOn>,
     pub(crate) notifications: Option<Arc<Notifications>>,
+    pub(crate) health: Health,
 }
 
 pub(crate) fn serve(
@@ -50,7 +52,8 @@ pub(crate) fn serve(
         App::new()
             .app_data(handlers.clone())
             .wrap(headers)
-            .route("/health", web::get().to(async || "ok\n"))
+            .route("/health", web::get().to(health))
+            .route("/metrics", web::get().to(metrics))
             .route(&format!("{LINK_PATH}{{state}}"), web::get().to(follow_link))
             .route(CALLBACK_PATH, web::get().to(callback))
             .default_service(web::to(call))
@@ -135,6 +138,21 @@ async fn call(handlers: Data<Handlers>, request: HttpRequest, payload: Payload) 
         response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     }
     response
+}
+
+async fn health(handlers: Data<Handlers>) -> HttpResponse {
+    let (status, text) = match handlers.health.problem(&handlers.shared).await {
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem),
+        None => (StatusCode::OK, "ok".to_owned()),
+    };
+    HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(text + "\n")
+}
+
+async fn metrics(handlers: Data<Handlers>) -> HttpResponse {
+    // The check updates the gauges.
+    handlers.health.problem(&handlers.shared).await;
+    let text = handlers.shared.metrics.render();
+    HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
 }
 
 async fn follow_link(handlers: Data<Handlers>, state: web::Path<String>) -> HttpResponse {

@@ -10,6 +10,7 @@
 //! | `sso` | Exchanges a sign-on at an OpenID Connect provider for a short-lived delegated key. |
 //! | `notify` | Derives notifications from the cluster's lists, and delivers them from an outbox. |
 //! | `store` | The SQLite database. |
+//! | `health`, `metrics` | The answers of `/health` and `/metrics`. |
 //! | [`people`] | The operator's commands about the people who have signed on. |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may unwrap"))]
 
@@ -17,8 +18,10 @@ pub mod api;
 mod client;
 mod cursor;
 mod errors;
+mod health;
 mod http;
 mod ledger;
+mod metrics;
 mod notify;
 pub mod people;
 mod service;

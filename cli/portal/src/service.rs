@@ -1,7 +1,10 @@
 //! Starts the portal's two halves and its HTTP server.
 
 use crate::{
-    Settings, http,
+    Settings,
+    health::Health,
+    http,
+    metrics::Metrics,
     notify::Notifications,
     shared::{PortalLog, Shared},
     sso::SignOn,
@@ -69,15 +72,15 @@ impl Portal {
             .named(error.name().to_owned()),
             false => error,
         })?;
-        let shared = Arc::new(Shared { client, store, url: url.clone(), log });
+        let shared =
+            Arc::new(Shared { client, store, url: url.clone(), log, metrics: Metrics::new() });
         let sign_on = match &settings.sso {
             Some(sso) => Some(SignOn::new(Arc::clone(&shared), sso, &settings.teams).await?),
             None => None,
         };
         let notifications = Notifications::start(Arc::clone(&shared), settings)?;
-        let server =
-            http::serve((listener, tls), http::Handlers { shared, sign_on, notifications })
-                .map_err(unusable)?;
+        let handlers = http::Handlers { shared, sign_on, notifications, health: Health::default() };
+        let server = http::serve((listener, tls), handlers).map_err(unusable)?;
         Ok(Self { url, address, server, _lock: lock })
     }
 

@@ -332,6 +332,12 @@ mod tests {
     }
 
     #[test]
+    fn the_packages_settings_are_valid() {
+        let text = include_str!("../../../deploy/package/portal.toml");
+        assert!(Settings::parse(text, Path::new("/etc/matrixai")).unwrap().notifications.is_some());
+    }
+
+    #[test]
     fn an_invalid_setting_is_named() {
         for (from, to, expected) in [
             ("https://portal.", "http://portal.", "public_url must have the form"),

@@ -1,6 +1,6 @@
 //! The state that sign-on and notifications share.
 
-use crate::store::Store;
+use crate::{metrics::Metrics, store::Store};
 use matrixai_client::Client;
 use std::sync::Arc;
 
@@ -13,4 +13,5 @@ pub(crate) struct Shared {
     pub(crate) store: Store,
     pub(crate) url: String,
     pub(crate) log: PortalLog,
+    pub(crate) metrics: Metrics,
 }

@@ -134,6 +134,7 @@ impl SignOn {
             self.sealer.open("state", &callback.state, clock_ms()).ok_or_else(unknown)?;
         let (challenge, return_url) = contents.split_first_chunk::<16>().ok_or_else(unknown)?;
         let outcome = self.verify(callback, challenge).await;
+        self.shared.metrics.count_sign_on(outcome.is_err());
         let Ok(mut url) = Url::parse(&String::from_utf8_lossy(return_url)) else {
             return outcome.map(Finished::Code);
         };

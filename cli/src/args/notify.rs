@@ -34,12 +34,12 @@ pub(crate) enum NotifyCommand {
     List,
     /// Send a test message, and retry waiting messages at once.
     Test {
-        /// Id of the subscription.
+        /// Id of the subscription, or a unique prefix of at least four digits.
         id: String,
     },
     /// Remove a subscription with its waiting messages.
     Remove {
-        /// Id of the subscription.
+        /// Id of the subscription, or a unique prefix of at least four digits.
         id: String,
     },
 }

@@ -5,7 +5,13 @@ use super::{
     servers::{Inbox, Receiver},
 };
 use crate::{
-    harness::{Cluster, needs, person::Person, until},
+    harness::{
+        Cluster,
+        https::{self, Issued, get_plain},
+        needs,
+        person::Person,
+        until,
+    },
     records::metric,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -13,7 +19,9 @@ use matrixai_transport::ReservedPort;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     net::{TcpListener, TcpStream},
+    path::Path,
     process::{Child, Command, Stdio},
 };
 
@@ -106,7 +114,7 @@ fn members_hear_of_what_their_role_allows_until_they_are_revoked() {
     let (cluster, receiver) = (Cluster::start(), Receiver::start());
     let (team, at) = (Person::new(&cluster, "team"), (&cluster, cluster.id()));
     assert_eq!(refusal(&team, "notify list"), "no_portal");
-    let _portal = RunningPortal::start(&cluster, NOTIFICATIONS);
+    let portal = RunningPortal::start(&cluster, NOTIFICATIONS);
     let (ann, bob) = (member(&team, "ann", "--role submit"), member(&team, "bob", "--role submit"));
     // This receiver accepts connections and never answers.
     let stalled = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -115,7 +123,7 @@ fn members_hear_of_what_their_role_allows_until_they_are_revoked() {
     let hook = |person: &Person, path: &str| {
         person.json("notify add --on jobs --webhook", &format!("{}{path}", receiver.url))
     };
-    let (own, _, _) = (hook(&team, "/team"), hook(&ann, "/ann"), hook(&bob, "/bob"));
+    let (own, of_ann, _) = (hook(&team, "/team"), hook(&ann, "/ann"), hook(&bob, "/bob"));
     let private = TcpListener::bind("127.0.0.2:0").unwrap();
     assert_eq!(
         refusal(&ann, &format!("notify add --webhook http://{}", private.local_addr().unwrap())),
@@ -162,6 +170,13 @@ fn members_hear_of_what_their_role_allows_until_they_are_revoked() {
     receiver.inbox().is_down = true;
     end_job(at, &ann.key, "late");
     until("Ann's message has failed", || ann.json("notify list", "")[0]["last_error"].is_string());
+    let failure = format!("webhook subscription {} has failed", of_ann["id"].as_str().unwrap());
+    assert!(portal.log().contains(&failure) && !portal.log().contains("/ann"), "{}", portal.log());
+    assert!(portal.metric("deliveries_total{channel=\"webhook\",result=\"failed\"}") >= 1.0);
+    until("the metrics count both failing receivers", || {
+        portal.metric("failing_subscriptions") >= 2.0
+    });
+    assert_eq!(portal.metric("subscriptions"), 4.0);
     team.stdout_of("access revoke ann", "");
     until("Ann's subscription is gone", || {
         team.json("notify list", "").as_array().unwrap().len() == 3
@@ -170,8 +185,23 @@ fn members_hear_of_what_their_role_allows_until_they_are_revoked() {
     drop(receiver.wait("the team's third message", |inbox| inbox.accepted.len() == 5));
     assert_eq!((names("/team").len(), names("/ann").len()), (3, 1));
     assert_eq!(refusal(&ann, "notify list"), "invalid_key");
-    team.stdout_of("notify remove", slow["id"].as_str().unwrap());
+    team.stdout_of("notify remove", &slow["id"].as_str().unwrap()[..8]);
     assert_eq!(bob.json("notify list", "").as_array().unwrap().len(), 1);
+
+    // A job fails with the job for which it waits, and the summary gives that cause.
+    let first = execute(at, &bob.key, vec![idle_job("first", None)]).remove(0);
+    execute(at, &bob.key, vec![idle_job("dependent", Some(&first))]);
+    execute(at, &bob.key, vec![Kind::CancelJob(v1::CancelJob { job: first })]);
+    let failed = |inbox: &Inbox| {
+        let mut payloads = inbox.accepted.iter().map(|(_, _, payload)| payload);
+        payloads.find(|payload| payload["data"]["state"] == "failed").cloned()
+    };
+    let payload =
+        failed(&receiver.wait("the failed job", |inbox| failed(inbox).is_some())).unwrap();
+    let (summary, reason) =
+        (payload["summary"].as_str().unwrap(), payload["data"]["reason"].as_str().unwrap());
+    assert!(!reason.is_empty() && summary.ends_with(reason), "{payload}");
+    assert_eq!(payload["data"]["closed"], "prerequisite");
 }
 
 #[test]
@@ -217,11 +247,75 @@ fn budgets_rentals_disputes_and_offline_machines_are_reported() {
     );
 }
 
-struct Mailpit(Child);
+/// A real mail server.
+struct Mailpit {
+    child: Child,
+    smtp: ReservedPort,
+    web: ReservedPort,
+}
+
+impl Mailpit {
+    /// Starts a server that accepts only connections with this value of the setting `mail.tls`.
+    fn start(program: &Path, directory: &Path, issued: &Issued, tls: &str) -> Self {
+        let [smtp, web] = [(); 2].map(|()| ReservedPort::new().unwrap());
+        let mut server = Command::new(program);
+        server.args([format!("--smtp={}", smtp.address()), format!("--listen={}", web.address())]);
+        server.args([
+            "--disable-version-check",
+            "--smtp-disable-rdns",
+            &format!("--database={tls}.db"),
+        ]);
+        if tls != "none" {
+            server.arg(if tls == "implicit" {
+                "--smtp-require-tls"
+            } else {
+                "--smtp-require-starttls"
+            });
+            server
+                .arg("--smtp-tls-cert")
+                .arg(&issued.certificate)
+                .arg("--smtp-tls-key")
+                .arg(&issued.key);
+        }
+        let child = server
+            .current_dir(directory)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let server = Self { child, smtp, web };
+        until("the mail server listens", || {
+            [&server.smtp, &server.web]
+                .iter()
+                .all(|port| TcpStream::connect(port.address()).is_ok())
+        });
+        server
+    }
+
+    /// Returns the last section of the portal's configuration.
+    fn settings(&self, tls: &str) -> String {
+        let port = self.smtp.address().port();
+        format!(
+            "[mail]\nhost = '127.0.0.1'\nport = {port}\ntls = '{tls}'\nfrom = 'MatrixAI <portal@example.org>'\n"
+        )
+    }
+
+    /// Waits until this many e-mails have arrived, and returns the newest.
+    fn newest(&self, count: u64) -> Value {
+        let get = |path: &str| -> Value {
+            get_plain(&format!("http://{}/api/v1/{path}", self.web.address()), None)
+                .1
+                .parse()
+                .unwrap()
+        };
+        until("an e-mail has arrived", || get("messages")["total"].as_u64() >= Some(count));
+        get("message/latest")
+    }
+}
 
 impl Drop for Mailpit {
     fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
+        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 
@@ -229,54 +323,21 @@ impl Drop for Mailpit {
 fn a_real_mail_server_gets_notifications_once_the_address_is_confirmed() {
     let Some(program) = needs::program("mailpit") else { return };
     let cluster = Cluster::start();
-    let ports = [(); 2].map(|()| ReservedPort::new().unwrap());
-    let [smtp, web] = ports.each_ref().map(ReservedPort::address);
-    let mut server = Command::new(program);
-    server.args([format!("--smtp={smtp}"), format!("--listen={web}")]).args([
-        "--disable-version-check",
-        "--smtp-disable-rdns",
-        "--database=mail.db",
-    ]);
-    let _server = Mailpit(
-        server
-            .current_dir(cluster.home.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
-    let mail = format!(
-        "[mail]\nhost = '127.0.0.1'\nport = {}\ntls = 'none'\nfrom = 'MatrixAI <portal@example.org>'\n",
-        smtp.port()
-    );
-    let _portal = RunningPortal::start(&cluster, &format!("{NOTIFICATIONS}{mail}"));
-    until("the mail server listens", || TcpStream::connect(web).is_ok());
-    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
-    let get = |path: &str| -> Value {
-        serde_json::from_str(
-            &agent
-                .get(format!("http://{web}/api/v1/{path}"))
-                .call()
-                .unwrap()
-                .body_mut()
-                .read_to_string()
-                .unwrap(),
-        )
-        .unwrap()
-    };
-    let newest = |count: u64| {
-        until("an e-mail has arrived", || get("messages")["total"].as_u64() >= Some(count));
-        get("message/latest")
-    };
-
     let (me, at) = (Person::new(&cluster, "me"), (&cluster, cluster.id()));
+    let issued = https::issue(&me, "certs");
+    let start_server = |tls| Mailpit::start(&program, cluster.home.path(), &issued, tls);
+    let server = start_server("implicit");
+    let mut portal =
+        RunningPortal::start(&cluster, &format!("{NOTIFICATIONS}{}", server.settings("implicit")));
+
     let added = me.json("notify add --email me@example.org", "");
-    assert_eq!(
-        refusal(&me, &format!("notify test {}", added["id"].as_str().unwrap())),
-        "unconfirmed_address"
-    );
+    let send_test = format!("notify test {}", added["id"].as_str().unwrap());
+    assert_eq!(refusal(&me, &send_test), "unconfirmed_address");
     assert_eq!(refusal(&me, "notify confirm 00000-00000"), "wrong_code");
-    let confirmation = newest(1);
+    until("the portal has rejected the unknown CA", || portal.log().contains("UnknownIssuer"));
+    assert!(!portal.log().contains("me@example.org"), "{}", portal.log());
+    portal.process.restart_with("SSL_CERT_FILE", &issued.ca);
+    let confirmation = server.newest(1);
     let command = confirmation["Text"]
         .as_str()
         .unwrap()
@@ -285,10 +346,21 @@ fn a_real_mail_server_gets_notifications_once_the_address_is_confirmed() {
         .unwrap();
     assert_eq!(me.json(command, "")["confirmed"], true);
     end_job(at, &me.key, "<b>größer</b>");
-    let message = newest(2);
+    let message = server.newest(2);
     assert!(
         message["Subject"].as_str().unwrap().contains("The job \"<b>größer</b>\""),
         "{message}"
     );
     assert_eq!([&message["To"][0]["Address"], &message["HTML"]], ["me@example.org", ""]);
+
+    for tls in ["starttls", "none"] {
+        let (server, file) = (start_server(tls), portal.directory.join("portal.toml"));
+        let settings = fs::read_to_string(&file).unwrap();
+        let others = settings.split_once("[mail]").unwrap().0;
+        fs::write(&file, format!("{others}{}", server.settings(tls))).unwrap();
+        portal.process.kill();
+        portal.process.restart();
+        me.stdout_of(&send_test, "");
+        assert_eq!(server.newest(1)["To"][0]["Address"], "me@example.org", "{tls}");
+    }
 }

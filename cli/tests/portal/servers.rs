@@ -139,6 +139,8 @@ impl Receiver {
 pub(super) struct ProviderState {
     /// The claims that are added to the next tokens, or that replace their defaults.
     pub(super) claims: Value,
+    /// The response of the UserInfo endpoint.
+    pub(super) user_info: Value,
     /// The seeds of the key that signs tokens, and of the one that the provider publishes.
     pub(super) signing_key: u8,
     pub(super) published_key: u8,
@@ -154,6 +156,7 @@ impl MockProvider {
     pub(super) fn start() -> Self {
         let state = Arc::new(Mutex::new(ProviderState {
             claims: json!({}),
+            user_info: Value::Null,
             signing_key: 1,
             published_key: 1,
         }));
@@ -174,8 +177,9 @@ fn answer(url: &str, request: &Request, state: &ProviderState) -> Response {
         "/.well-known/openid-configuration" => json!({
             "issuer": url, "authorization_endpoint": format!("{url}/authorize"), "token_endpoint": format!("{url}/token"),
             "jwks_uri": format!("{url}/keys"), "response_types_supported": ["code"], "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": ["EdDSA"],
+            "id_token_signing_alg_values_supported": ["EdDSA"], "userinfo_endpoint": format!("{url}/userinfo"),
         }),
+        "/userinfo" if request.headers["authorization"] == "Bearer a" => state.user_info.clone(),
         "/keys" => {
             let x = URL_SAFE_NO_PAD.encode(key(state.published_key).public_key());
             json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "use": "sig", "kid": state.published_key.to_string(), "x": x }] })

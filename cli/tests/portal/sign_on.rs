@@ -6,7 +6,9 @@ use super::{
 };
 use crate::harness::{
     Cluster, PROGRAM,
+    https::get_plain,
     person::{Person, files_with},
+    until,
 };
 use serde_json::{Value, json};
 use std::{
@@ -97,9 +99,7 @@ impl Laboratory {
 }
 
 fn browse(link: &str) -> String {
-    let agent: ureq::Agent =
-        ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().into();
-    agent.get(link).call().unwrap().body_mut().read_to_string().unwrap()
+    get_plain(link, None).1
 }
 
 fn shown_code(page: &str) -> &str {
@@ -166,6 +166,19 @@ fn groups_decide_the_teams_and_roles_of_a_person_who_keeps_one_label() {
     assert_eq!(lab.login(&lab.ann, "")["member"], first["member"]);
     assert_eq!(lab.ann.json("account key", "")["key"], key);
     assert!(can_submit(&lab.ann) && !can_submit(&server));
+
+    // A token without groups is completed from the UserInfo endpoint, which must describe the same person.
+    let login_with_user_info = |subject: &str| {
+        let mut provider = lab.provider.state.lock().unwrap();
+        provider.claims = json!({ "sub": "subject-4711" });
+        provider.user_info = json!({ "sub": subject, "name": "Ann Lee", "groups": ["heads"] });
+        drop(provider);
+        lab.login(&lab.ann, "")
+    };
+    assert_eq!(login_with_user_info("other")["error"]["code"], "provider_unavailable");
+    let head = login_with_user_info("subject-4711");
+    assert_eq!([&head["member"], &head["role"]], [&first["member"], &json!("admin")], "{head}");
+    assert_eq!(lab.operate(&["people"])[0]["name"], "Ann Lee");
 }
 
 #[test]
@@ -199,6 +212,8 @@ fn an_invalid_token_or_a_forwarded_link_gives_no_key() {
     assert_eq!(finish(other, shown_code(&page))["error"]["code"], "unknown_sign_on");
     assert_eq!(lab.operate(&["people"]), json!([]));
     assert_eq!(lab.login(&lab.ann, "")["role"], "submit");
+    let sign_ons = |result| lab.portal.metric(&format!("sign_ons_total{{result=\"{result}\"}}"));
+    assert_eq!(["ok", "failed"].map(sign_ons), [2.0, 6.0]);
 }
 
 #[test]
@@ -217,7 +232,7 @@ fn a_revocation_lasts_until_readmission_and_an_erasure_leaves_no_personal_data()
 
     receiver.inbox().is_down = true;
     let hook = lab.ann.json("notify add --webhook", &format!("{}/private-token", receiver.url));
-    lab.ann.stdout_of("notify test", hook["id"].as_str().unwrap());
+    lab.ann.stdout_of("notify test", &hook["id"].as_str().unwrap()[..6]);
     assert_eq!(
         lab.ann.json("notify add --on disputes --email ann@example.org", "")["confirmed"],
         true
@@ -241,4 +256,12 @@ fn a_revocation_lasts_until_readmission_and_an_erasure_leaves_no_personal_data()
     assert!(!can_submit(&lab.ann));
     let again = lab.login(&lab.ann, "");
     assert!(again["member"].is_string() && again["member"] != label, "{again}");
+
+    // The portal reads the closed network with the key of its first team.
+    let health = || get_plain(&format!("{}/health", lab.portal.process.text("url")), None);
+    assert_eq!((health(), lab.portal.metric("healthy")), ((200, "ok\n".to_owned()), 1.0));
+    lab.vision.stdout_of("access revoke portal", "");
+    until("the portal is unhealthy", || health().0 == 503);
+    assert!(health().1.contains("reader key (key_revoked)"), "{:?}", health());
+    assert_eq!(lab.portal.metric("healthy"), 0.0);
 }

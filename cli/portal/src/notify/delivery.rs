@@ -68,6 +68,11 @@ impl Notifications {
         let (member, now_ms) = ledger::member(client, &account.id, &subscription.member).await?;
         let (message_id, mut pause_ms) =
             (queued.id.clone(), backoff_ms(&self.settings, subscription.failures));
+        let previous_error = subscription.last_error.clone();
+        let channel = match subscription.record.target {
+            Target::Webhook(_) => "webhook",
+            Target::Email(_) => "email",
+        };
         let outcome = match self.access(&subscription, &account, member.as_ref(), now_ms)? {
             Access::Ended => return store.unsubscribe(id),
             Access::Expired => {
@@ -76,7 +81,7 @@ impl Notifications {
             }
             Access::Valid => {
                 let this = Arc::clone(self);
-                blocking(move || {
+                let sent = blocking(move || {
                     Ok(match (&subscription.record.target, &this.mailer) {
                         (Target::Webhook(url), _) => {
                             this.webhooks.send(url, &subscription.record.secret, &queued)
@@ -89,9 +94,23 @@ impl Notifications {
                         }
                     })
                 })
-                .await?
+                .await?;
+                self.shared.metrics.count_delivery(channel, sent.is_err());
+                sent
             }
         };
+        // Only changes are logged, because a receiver that stays down is tried for days.
+        match (&outcome, previous_error) {
+            (Err(reason), previous) if previous.as_ref() != Some(reason) => {
+                (self.shared.log)(&format!(
+                    "A delivery to the {channel} subscription {id} has failed, and will be retried: {reason}."
+                ))
+            }
+            (Ok(()), Some(_)) => (self.shared.log)(&format!(
+                "Deliveries to the {channel} subscription {id} succeed again."
+            )),
+            _ => {}
+        }
         match outcome {
             Ok(()) => store.record_delivery(id, &message_id),
             Err(reason) => store.record_failure(id, &message_id, &reason, clock_ms() + pause_ms),

@@ -28,19 +28,22 @@ pub(super) fn job_ended(job: &v1::Job) -> Event {
     let ended_early = job.rounds_ordered > 0;
     let early = if ended_early { " early," } else { "" };
     let summary = format!(
-        "The job \"{}\" ({}) has ended{early} in the state {}.",
+        "The job \"{}\" ({}) has ended{early} in the state {}. {}",
         job.name,
         short_id(&job.id),
-        job.state
+        job.state,
+        job.reason
     );
+    let failed_tasks = job.array.as_ref().map_or(0, |array| array.failed);
     let data = json!({
         "account": hex::encode(&job.owner), "job": id, "name": job.name, "state": job.state,
         "reason": job.reason, "ended_early": ended_early, "member": job.member, "project": job.project,
+        "closed": job.closed, "fault": job.fault, "failed_tasks": failed_tasks,
     });
     Event {
         topic: Topic::Jobs,
         member: job.member.clone(),
-        message: message("job.ended", id, job.closed_ms, &summary, data),
+        message: message("job.ended", id, job.closed_ms, summary.trim_end(), data),
     }
 }
 

@@ -114,12 +114,19 @@ impl Mailer {
         for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
             body += &format!("{name}: {}\n", plain(value));
         }
+        // The tasks' records are private, so the portal cannot quote their exit statuses or their output.
+        let failed_job = message.data["job"]
+            .as_str()
+            .filter(|_| message.data["failed_tasks"].as_u64() > Some(0));
+        let advice = failed_job.map_or_else(String::new, |job| {
+            format!("To see how the tasks have failed, run:\n\n  matrixai job tasks --failed {job}\n  matrixai logs {job}\n\n")
+        });
         body += &match message.data["code"].as_str().filter(|_| message.kind == CONFIRMATION) {
             Some(code) => format!(
                 "\nIf you have asked for this, run within a day:\n\n  matrixai notify confirm {code}\n\nOtherwise, ignore this message.\n"
             ),
             None => format!(
-                "time: {}\n\nTo stop these messages, run:\n\n  matrixai notify remove {subscription}\n",
+                "time: {}\n\n{advice}To stop these messages, run:\n\n  matrixai notify remove {subscription}\n",
                 timestamp(message.at_ms)
             ),
         };
@@ -170,6 +177,23 @@ mod tests {
         ] {
             assert_eq!(mailer.check(text).unwrap_err().name(), "bad_target", "{text}");
         }
+    }
+
+    #[test]
+    fn the_message_about_a_failed_job_has_its_cause() {
+        let job = v1::Job {
+            id: vec![7; 2],
+            state: "failed".into(),
+            reason: "2 of its tasks failed.".into(),
+            array: Some(v1::Array { failed: 2, ..Default::default() }),
+            ..Default::default()
+        };
+        let message = events::job_ended(&job).message;
+        assert!(message.summary.ends_with("in the state failed. 2 of its tasks failed."));
+        let mail =
+            mailer().compose("ann@example.org", "s", &Queued { id: "msg_1".into(), message });
+        let text = String::from_utf8(mail.unwrap().formatted()).unwrap();
+        assert!(text.contains("matrixai job tasks --failed 0707"), "{text}");
     }
 
     #[test]

@@ -19,6 +19,8 @@ const CONFIRMATIONS_PER_ADDRESS_MAX: u32 = 3;
 const CONFIRMATIONS_PER_MEMBER_MAX: u32 = 10;
 /// The maximum number of test messages of one member in a UTC day.
 const TESTS_PER_MEMBER_MAX: u32 = 100;
+/// The minimum length of a shortened id, which is the same as for the ledger's ids.
+const PREFIX_DIGITS_MIN: usize = 4;
 
 /// The signer of a request.
 struct Caller {
@@ -75,12 +77,6 @@ impl Notifications {
         let store = &self.shared.store;
         let mut listed = store.subscriptions_of(&caller.account.id)?;
         listed.retain(|of| caller.manages(of));
-        let unknown = || {
-            refusal(
-                "unknown_subscription",
-                "You have no subscription with this id. `matrixai notify list` shows the ids.",
-            )
-        };
         let affected = match parse::<NotifyRequest>(&payload)? {
             NotifyRequest::Add { target, topics, balance_below } => {
                 if listed.iter().any(|of| caller.owns(of) && of.record.target == target) {
@@ -93,15 +89,13 @@ impl Notifications {
             }
             NotifyRequest::List => listed,
             NotifyRequest::Remove { id } => {
-                let found = listed.into_iter().find(|of| of.id == id).ok_or_else(unknown)?;
-                store.unsubscribe(&id)?;
+                let found = find_by_prefix(listed, &id)?;
+                store.unsubscribe(&found.id)?;
                 vec![found]
             }
             NotifyRequest::Test { id } => {
-                let found = listed
-                    .into_iter()
-                    .find(|of| of.id == id && caller.owns(of))
-                    .ok_or_else(unknown)?;
+                listed.retain(|of| caller.owns(of));
+                let found = find_by_prefix(listed, &id)?;
                 if found.confirmation.is_some() {
                     return Err(refusal(
                         "unconfirmed_address",
@@ -114,7 +108,7 @@ impl Notifications {
                     "tests for one member",
                 )?;
                 store.enqueue_now(
-                    &id,
+                    &found.id,
                     &events::test(&found.account, hex::encode(random::<16>()?), now_ms),
                 )?;
                 self.queued.notify_one();
@@ -251,6 +245,19 @@ impl Notifications {
     }
 }
 
+/// Returns the only subscription whose id starts with these digits.
+fn find_by_prefix(mut listed: Vec<Subscription>, digits: &str) -> Result<Subscription> {
+    let digits = digits.to_ascii_lowercase();
+    listed.retain(|of| of.id.starts_with(&digits));
+    let reason = match listed.pop() {
+        _ if digits.len() < PREFIX_DIGITS_MIN => "A shortened id needs at least four digits.",
+        Some(found) if listed.is_empty() => return Ok(found),
+        Some(_) => "The ids of several subscriptions start with these digits.",
+        None => "You have no subscription with this id.",
+    };
+    Err(refusal("unknown_subscription", format!("{reason} `matrixai notify list` shows the ids.")))
+}
+
 /// Validates the topics and the balance's threshold of a new subscription.
 fn selection(
     is_limited: bool,
@@ -276,4 +283,21 @@ fn selection(
     };
     let balance_below = balance_below.map(threshold).transpose()?;
     Ok((topics, balance_below))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::notify::routing::tests::subscription;
+
+    #[test]
+    fn a_shortened_id_must_be_unique_and_have_four_digits() {
+        let find = |digits| {
+            let listed = ["abcd01", "abcd12", "ef0123"]
+                .map(|id| Subscription { id: id.to_owned(), ..subscription("") });
+            find_by_prefix(listed.into(), digits).map_or(String::new(), |found| found.id)
+        };
+        assert_eq!(["abcd01", "ABCD1", "ef01"].map(find), ["abcd01", "abcd12", "ef0123"]);
+        assert_eq!(["abcd", "ef0", "", "0123"].map(find), [""; 4]);
+    }
 }

@@ -11,6 +11,7 @@ use crate::{
     store::Subscription,
 };
 use matrixai_client::{Client, JobState, Result, ask, v1};
+use matrixai_views::is_routine_storage_check;
 use std::collections::BTreeSet;
 
 const JOBS_PER_PAGE: u32 = 1_000;
@@ -165,11 +166,8 @@ async fn disputes(
         }
         to.open.remove(id);
     }
-    // A check that a segment's inputs are stored has no challenger, and is routine for a training on one machine.
-    let is_routine = |dispute: &v1::Dispute| {
-        dispute.challenger.is_none() && matches!(dispute.verdict.as_str(), "" | "stored")
-    };
-    for (dispute, is_new) in changed.into_iter().filter(|(dispute, _)| !is_routine(dispute)) {
+    changed.retain(|(dispute, _)| !is_routine_storage_check(dispute));
+    for (dispute, is_new) in changed {
         let own_job =
             if dispute.buyer == account { job(client, dispute.job.clone()).await? } else { None };
         let member = own_job.map(|job| job.member).unwrap_or_default();

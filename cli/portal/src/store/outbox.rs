@@ -39,7 +39,32 @@ pub(crate) struct Queued {
     pub(crate) message: Message,
 }
 
+/// The counts of all subscriptions together.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OutboxTotals {
+    pub(crate) subscriptions: i64,
+    /// The subscriptions with waiting messages whose last attempt has failed.
+    pub(crate) failing_subscriptions: i64,
+    pub(crate) waiting_messages: i64,
+    pub(crate) dropped_messages: i64,
+}
+
 impl Store {
+    pub(crate) fn outbox_totals(&self) -> Result<OutboxTotals> {
+        const QUERY: &str = "SELECT count(*), count(*) FILTER (WHERE failures > 0 AND pending > 0),
+            coalesce(sum(pending), 0), coalesce(sum(dropped), 0) FROM subscriptions";
+        self.read(|db| {
+            db.query_row(QUERY, [], |row| {
+                Ok(OutboxTotals {
+                    subscriptions: row.get(0)?,
+                    failing_subscriptions: row.get(1)?,
+                    waiting_messages: row.get(2)?,
+                    dropped_messages: row.get(3)?,
+                })
+            })
+        })
+    }
+
     /// Queues a message, and ends its subscription's backoff.
     pub(crate) fn enqueue_now(&self, subscription: &str, message: &Message) -> Result<()> {
         self.write(|db| {
@@ -189,6 +214,8 @@ mod tests {
     fn a_full_queue_counts_what_it_drops() {
         let (_directory, store, id) = store_with(10_003);
         assert_eq!(counts(&store, &id), [10_000, 0, 3]);
+        let totals = store.outbox_totals().unwrap();
+        assert_eq!([totals.waiting_messages, totals.dropped_messages], [10_000, 3]);
     }
 
     #[test]
