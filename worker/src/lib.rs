@@ -161,6 +161,7 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
         launcher::LAUNCHER_SUBCOMMAND => launcher::run(),
         launcher::ssh::SSH_SUBCOMMAND => launcher::ssh::run_server(),
         launcher::ssh::SFTP_SUBCOMMAND => launcher::ssh::run_sftp_server(),
+        launcher::ssh::EXEC_SUBCOMMAND => launcher::ssh::run_exec_server(),
         launcher::HOLDER_SUBCOMMAND => return Some(launcher::run_holder()),
         matrixai_proto::referee::REFEREE_SUBCOMMAND => return Some(Ok(referee::serve())),
         matrixai_container::HELPER_SUBCOMMAND => return Some(matrixai_container::run()),

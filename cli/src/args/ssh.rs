@@ -32,6 +32,10 @@ pub(crate) struct SshArgs {
     /// Start the program of a job of `job fleet`, instead of a shell.
     #[arg(long, hide = true, conflicts_with_all = ["command", "config", "install_config", "stdio", "tty"])]
     pub(crate) job_command: bool,
+    /// Connect the standard input and output to the task's server of the exec protocol, for the
+    /// Python package. An error is also printed to the standard error as a line of JSON.
+    #[arg(long, hide = true, conflicts_with_all = ["command", "config", "install_config", "stdio", "tty"])]
+    pub(crate) exec_protocol: bool,
     /// Command to run in the task's shell; its words are joined with spaces. Without it, you
     /// get an interactive shell.
     #[arg(last = true, value_name = "COMMAND")]

@@ -12,6 +12,7 @@ mod terminal;
 use super::{CliContext, progress::describe_end};
 use crate::{
     args::{SshArgs, TaskArgs},
+    error, output,
     task_stream::{RemoteTask, StreamDriver, lost},
 };
 use escape::EscapeFilter;
@@ -20,6 +21,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use matrixai_ssh::{SessionProgram, SshClient};
+use serde_json::json;
 use std::{
     ffi::OsStr,
     io::{self, IsTerminal as _, Read as _},
@@ -51,6 +53,9 @@ pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode>
         let attached = attach_to_new_job(context, &job, SessionProgram::Job, false).await;
         return attached.map(ExitCode::from);
     }
+    if args.exec_protocol {
+        return attach_exec_protocol(context, &args.target).await.map(ExitCode::from);
+    }
     let (task, job) = find_task(context, &args.target).await?;
     if args.config {
         return config::print(context, &task, &job).await.map(|()| ExitCode::SUCCESS);
@@ -66,6 +71,19 @@ pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode>
     let has_terminal = args.tty || command.is_none() && io::stdin().is_terminal();
     let program = command.map_or(SessionProgram::Shell, SessionProgram::Command);
     attach(task, &job, program, has_terminal).await.map(ExitCode::from)
+}
+
+/// Implements `ssh --exec-protocol`. The standard output carries binary messages and may end in the
+/// middle of one, so the JSON form of an error goes to the standard error.
+async fn attach_exec_protocol(context: &CliContext, target: &TaskArgs) -> Result<u8> {
+    let attached = async {
+        let (task, job) = find_task(context, target).await?;
+        attach(task, &job, SessionProgram::Exec, false).await
+    };
+    attached.await.inspect_err(|failure| {
+        output::note(&json!({ "error": error::to_json(failure) }).to_string());
+        error::mark_in_output();
+    })
 }
 
 /// Waits until the only task of a new job has started, and runs a program in it.
@@ -141,6 +159,11 @@ async fn run_session(
         Ok(None) => Err(closed.err().unwrap_or_else(|| task_ended(job))),
         // The reader of the output has had enough, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(Error::refused(
+            "the machine's worker is of an earlier version, which cannot run commands for the Python \
+             package: use another machine, or `matrixai ssh`",
+        )
+        .named("no_stream")),
         Err(error) => Err(lost(error)),
     }
 }

@@ -25,9 +25,10 @@ use std::{
     sync::Arc,
 };
 
-/// The hidden subcommands that make a process an SSH server or an SFTP server.
+/// The hidden subcommands that make a process an SSH server, or the server of a subsystem.
 pub(crate) const SSH_SUBCOMMAND: &str = "serve-ssh";
 pub(crate) const SFTP_SUBCOMMAND: &str = "serve-sftp";
+pub(crate) const EXEC_SUBCOMMAND: &str = "serve-exec";
 
 /// The settings of a server, which it reads from its standard input. The task's environment cannot
 /// be the server's own, because variables such as `LD_PRELOAD` refer to the image's libraries.
@@ -98,6 +99,7 @@ pub(crate) fn run_server() -> io::Result<()> {
     let settings = ProcessSettings {
         environment: names.zip(values).collect(),
         sftp_command: own_command(SSH_SUBCOMMAND, SFTP_SUBCOMMAND)?,
+        exec_command: own_command(SSH_SUBCOMMAND, EXEC_SUBCOMMAND)?,
         job_command: job_command.clone(),
     };
     let socket = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
@@ -120,6 +122,15 @@ pub(crate) fn run_sftp_server() -> io::Result<()> {
     // `io::stdout` would search the binary replies for line ends.
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     matrixai_ssh::serve_sftp(io::stdin().lock(), output)
+}
+
+/// Serves the exec protocol on this process's standard input and output.
+///
+/// # Errors
+/// Fails if a stream fails or a request is malformed.
+pub(crate) fn run_exec_server() -> io::Result<()> {
+    let input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    matrixai_ssh::serve_exec(input, File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {

@@ -14,17 +14,19 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub(crate) struct User {
     pub(crate) name: String,
     pub(crate) id: u32,
+    /// The id of the primary group, unless it is malformed.
+    pub(crate) group: Option<u32>,
     pub(crate) home: String,
     pub(crate) shell: String,
 }
 
 impl User {
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let [name, _, id, _, _, home, shell] = line.split(':').collect::<Vec<_>>()[..] else {
+        let [name, _, id, group, _, home, shell] = line.split(':').collect::<Vec<_>>()[..] else {
             return None;
         };
         let [name, home, shell] = [name, home, shell].map(str::to_owned);
-        Some(Self { name, id: id.parse().ok()?, home, shell })
+        Some(Self { name, id: id.parse().ok()?, group: group.parse().ok(), home, shell })
     }
 }
 
@@ -32,7 +34,8 @@ impl User {
 #[derive(Debug)]
 pub(crate) struct Accounts {
     users: Vec<User>,
-    groups: Vec<(u32, String)>,
+    /// The id, the name and the comma-separated members of each group.
+    groups: Vec<(u32, String, String)>,
 }
 
 impl Accounts {
@@ -42,7 +45,8 @@ impl Accounts {
         let group = |line: &str| {
             let mut fields = line.split(':');
             let name = fields.next()?.to_owned();
-            Some((fields.nth(1)?.parse().ok()?, name))
+            let id = fields.nth(1)?.parse().ok()?;
+            Some((id, name, fields.next().unwrap_or_default().to_owned()))
         };
         Self {
             users: users.lines().filter_map(User::parse).collect(),
@@ -60,6 +64,12 @@ impl Accounts {
 
     pub(crate) fn user_name(&self, id: u32) -> Option<&str> {
         self.user(id).map(|user| user.name.as_str())
+    }
+
+    /// Iterates over the ids of the groups that list a user as a member.
+    pub(crate) fn groups_of(&self, user: &str) -> impl Iterator<Item = u32> {
+        let has_member = move |members: &str| members.split(',').any(|member| member == user);
+        self.groups.iter().filter(move |group| has_member(&group.2)).map(|group| group.0)
     }
 
     pub(crate) fn group_name(&self, id: u32) -> Option<&str> {

@@ -2,7 +2,7 @@
 
 use crate::{
     host_key::HostKey,
-    request::{JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
+    request::{EXEC, JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
 };
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use russh::{
@@ -105,7 +105,8 @@ impl SshClient {
     /// `None` if the connection ended before the program did.
     ///
     /// # Errors
-    /// Fails if the program cannot be requested, or if its output cannot be written.
+    /// Fails if the program cannot be requested, or if its output cannot be written. The error has the
+    /// kind `Unsupported` if the server lacks [`SessionProgram::Exec`].
     pub async fn run(
         &self,
         program: SessionProgram,
@@ -123,6 +124,8 @@ impl SshClient {
             SessionProgram::Shell => requests.request_shell(false).await,
             SessionProgram::Command(command) => requests.exec(false, command).await,
             SessionProgram::Sftp => requests.request_subsystem(false, SFTP).await,
+            // An older server lacks this subsystem, and says so only if a reply is wanted.
+            SessionProgram::Exec => requests.request_subsystem(true, EXEC).await,
             SessionProgram::Job => requests.request_subsystem(false, JOB_COMMAND).await,
         };
         requested.map_err(io::Error::other)?;
@@ -148,6 +151,7 @@ impl SshClient {
                         write_now(&mut errors, &data).await?;
                     }
                     ChannelMsg::ExitStatus { exit_status } => status = Some(exit_status),
+                    ChannelMsg::Failure => return Err(io::ErrorKind::Unsupported.into()),
                     ChannelMsg::Close => break,
                     _ => {}
                 }

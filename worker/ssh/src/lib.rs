@@ -12,6 +12,8 @@ mod client;
 #[cfg(target_os = "linux")]
 mod error_text;
 #[cfg(target_os = "linux")]
+mod exec;
+#[cfg(target_os = "linux")]
 mod forwarding;
 #[cfg(target_os = "linux")]
 mod home;
@@ -29,6 +31,8 @@ mod sftp;
 mod terminal;
 
 pub use client::{SshClient, TerminalRequest};
+#[cfg(target_os = "linux")]
+pub use exec::serve_exec;
 #[cfg(target_os = "linux")]
 pub use home::make_working_directory_home;
 pub use host_key::HostKey;

@@ -3,6 +3,7 @@
 use crate::request::SessionProgram;
 use crate::{
     accounts::Accounts,
+    exec::VARIABLE_PREFIX,
     terminal::{PseudoTerminal, TerminalSettings},
 };
 use rustix::process::getuid;
@@ -37,6 +38,8 @@ pub struct ProcessSettings {
     pub environment: Vec<(OsString, OsString)>,
     /// The command line of a program that calls [`serve_sftp`](crate::serve_sftp).
     pub sftp_command: Vec<OsString>,
+    /// The command line of a program that calls [`serve_exec`](crate::serve_exec).
+    pub exec_command: Vec<OsString>,
     /// The job's own command, if a client may start it.
     pub job_command: Option<Arc<JobCommand>>,
 }
@@ -141,6 +144,7 @@ impl ProcessSettings {
                 vec![shell.as_os_str(), "-c".as_ref(), OsStr::from_bytes(line)]
             }
             SessionProgram::Sftp => self.sftp_command.iter().map(OsString::as_os_str).collect(),
+            SessionProgram::Exec => self.exec_command.iter().map(OsString::as_os_str).collect(),
             SessionProgram::Job => self
                 .job_command
                 .iter()
@@ -150,14 +154,23 @@ impl ProcessSettings {
         };
         let mut command = Command::new(words.first().copied().unwrap_or_default());
         command.args(words.iter().skip(1)).env_clear();
+        let unnamed = if id == 0 { "root".to_owned() } else { id.to_string() };
+        let user = accounts.user_name(id).unwrap_or(&unnamed);
         match program {
             // The SFTP server uses the host's libraries, which variables such as `LD_PRELOAD` of an
             // image would break.
             SessionProgram::Sftp => return command,
+            SessionProgram::Exec => {
+                let own = ["USER", "LOGNAME"].map(|name| (name.into(), user.into()));
+                for (name, value) in own.iter().chain(&self.environment) {
+                    let mut prefixed = OsString::from(VARIABLE_PREFIX);
+                    prefixed.push(name);
+                    command.env(prefixed, value);
+                }
+                return command;
+            }
             SessionProgram::Job => {}
             SessionProgram::Shell | SessionProgram::Command(_) => {
-                let unnamed = if id == 0 { "root".to_owned() } else { id.to_string() };
-                let user = accounts.user_name(id).unwrap_or(&unnamed);
                 command.arg0(shell.file_name().unwrap_or_default());
                 command.envs([("USER", user), ("LOGNAME", user)]).envs(CONNECTION_VARIABLES);
             }
@@ -188,7 +201,8 @@ mod tests {
 
     fn settings(name: &str, value: &Path) -> ProcessSettings {
         let environment = vec![(name.into(), value.into())];
-        ProcessSettings { environment, sftp_command: Vec::new(), job_command: None }
+        let (sftp_command, exec_command) = (Vec::new(), Vec::new());
+        ProcessSettings { environment, sftp_command, exec_command, job_command: None }
     }
 
     #[test]

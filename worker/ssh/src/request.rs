@@ -1,7 +1,8 @@
 //! The programs, subsystems and terminal sizes that a client can request for a session.
 
-/// The names of the subsystems: SFTP, and the job's own command.
+/// The names of the subsystems: SFTP, the exec protocol, and the job's own command.
 pub(crate) const SFTP: &str = "sftp";
+pub(crate) const EXEC: &str = "exec@matrixai";
 pub(crate) const JOB_COMMAND: &str = "job-command@matrixai";
 /// The type of extended data that carries the standard error.
 pub(crate) const STANDARD_ERROR: u32 = 1;
@@ -15,6 +16,8 @@ pub enum SessionProgram {
     Command(Vec<u8>),
     /// The SFTP server.
     Sftp,
+    /// The server of the exec protocol, which runs commands with time limits for other programs.
+    Exec,
     /// The job's own command.
     Job,
 }

@@ -4,7 +4,7 @@ use crate::{
     forwarding::{ListenAddress, RemoteForwardings, connect, forward},
     host_key::HostKey,
     process::ProcessSettings,
-    request::{JOB_COMMAND, SFTP},
+    request::{EXEC, JOB_COMMAND, SFTP},
     session,
 };
 use russh::{
@@ -188,7 +188,7 @@ impl Handler for Connection {
         name: &str,
         session: &mut Session,
     ) -> Result<(), Error> {
-        if name == SFTP || name == JOB_COMMAND {
+        if [SFTP, EXEC, JOB_COMMAND].contains(&name) {
             session.channel_success(channel)
         } else {
             session.channel_failure(channel)

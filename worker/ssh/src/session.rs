@@ -2,7 +2,7 @@
 
 use crate::{
     process::{ProcessSettings, SessionProcess},
-    request::{JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
+    request::{EXEC, JOB_COMMAND, SFTP, STANDARD_ERROR, SessionProgram, WindowSize},
     terminal::{PseudoTerminal, TerminalSettings},
 };
 use russh::{
@@ -126,6 +126,9 @@ async fn read_request(
             ChannelMsg::Exec { command, .. } => break SessionProgram::Command(command),
             ChannelMsg::RequestSubsystem { name, .. } if name == SFTP => {
                 break SessionProgram::Sftp;
+            }
+            ChannelMsg::RequestSubsystem { name, .. } if name == EXEC => {
+                break SessionProgram::Exec;
             }
             ChannelMsg::RequestSubsystem { name, .. } if name == JOB_COMMAND => {
                 break SessionProgram::Job;

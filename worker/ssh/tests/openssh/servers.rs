@@ -129,6 +129,7 @@ fn run_server(role: &str) -> ! {
     let settings = ProcessSettings {
         environment: vec![("PATH".into(), PATH.into()), ("HOME".into(), home.into())],
         sftp_command: ["/bin/sh", "-c", &server_script("sftp")].map(OsString::from).into(),
+        exec_command: Vec::new(),
         job_command: None,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
