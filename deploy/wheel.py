@@ -68,6 +68,14 @@ def core_metadata(project: dict[str, Any]) -> str:
     return "\n".join(lines) + "\n"
 
 
+def entry_points(project: dict[str, Any]) -> str:
+    """Converts the entry points of pyproject.toml into the wheel's entry_points.txt."""
+    lines = []
+    for group, entries in project["entry-points"].items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    return "\n".join(lines) + "\n"
+
+
 def record_line(name: str, contents: bytes) -> str:
     digest = base64.urlsafe_b64encode(hashlib.sha256(contents).digest()).rstrip(b"=").decode()
     return f"{name},sha256={digest},{len(contents)}\n"
@@ -88,6 +96,7 @@ def build(program: Path, directory: Path, compression: int) -> Path:
     files[script] = program.read_bytes()
     files[f"{info}/licenses/LICENSE"] = (ROOT / "LICENSE").read_bytes()
     files[f"{info}/METADATA"] = core_metadata(project).encode()
+    files[f"{info}/entry_points.txt"] = entry_points(project).encode()
     files[f"{info}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: matrixai\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
     record = "".join(record_line(name, contents) for name, contents in files.items())
     files[f"{info}/RECORD"] = f"{record}{info}/RECORD,,\n".encode()

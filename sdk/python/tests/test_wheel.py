@@ -41,6 +41,9 @@ def test_the_wheel_provides_the_command_and_the_package(live: Live, tmp_path: Pa
     pip = ["-m", "pip", "--isolated", "--disable-pip-version-check", f"--python={python}"]
     output_of(sys.executable, *pip, "install", "--no-index", "--no-compile", wheel)
 
+    [installed] = metadata.distributions(name="matrixai", path=[str(site)])
+    assert [point.value for point in installed.entry_points.select(group="inspect_ai")] == ["matrixai.inspect_sandbox"]
+
     # The environment is not activated, and neither PATH nor MATRIXAI_BIN leads to a program.
     bare = {"PATH": str(tmp_path / "nowhere"), "XDG_CACHE_HOME": str(tmp_path / "cache")}
     options = ["--output=json", f"--cluster={live.address}", f"--key={live.key('owner')}"]

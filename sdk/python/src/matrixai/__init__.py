@@ -28,7 +28,9 @@ from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
 from ._storage import Storage, StoredItem, Volume
 from ._teams import Member, Usage, UsageColumn, UsageRow
+from ._tracking import MetricsCallback
 from ._training import Evaluation, Examples, TrainedModel, TrainingOptions
+from ._workspace import CommandFailed, CommandResult, CommandTimeout, Workspace, WorkspaceOptions
 
 __all__ = [
     "Agreement",
@@ -37,6 +39,9 @@ __all__ = [
     "BatchStatus",
     "Catalog",
     "Cluster",
+    "CommandFailed",
+    "CommandResult",
+    "CommandTimeout",
     "Duration",
     "Evaluation",
     "Examples",
@@ -52,6 +57,7 @@ __all__ = [
     "MachineOptions",
     "MatrixAIError",
     "Member",
+    "MetricsCallback",
     "Money",
     "OutcomeUnknown",
     "Pool",
@@ -77,4 +83,6 @@ __all__ = [
     "UsageRow",
     "Verification",
     "Volume",
+    "Workspace",
+    "WorkspaceOptions",
 ]

@@ -11,7 +11,7 @@ from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _batch, _environment, _infer_options, _map, _options, _program, _storage, _teams, _training
+from . import _batch, _environment, _infer_options, _map, _options, _program, _storage, _teams, _training, _workspace
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
@@ -24,6 +24,7 @@ from ._rent import Rent, rented
 from ._storage import Storage, Volume
 from ._teams import Member, Usage, UsageColumn
 from ._training import Examples, TrainedModel, TrainingOptions
+from ._workspace import START_TIMEOUT_S, Workspace, WorkspaceOptions
 
 if TYPE_CHECKING:
     # `typing.Unpack` needs Python 3.11. Type checkers always provide `typing_extensions`.
@@ -342,6 +343,33 @@ class Cluster:
             UsageError: The directory holds no batch.
         """
         return _batch.existing(directory, self._program)
+
+    def workspace(
+        self, image: FilePath, *, timeout: float | None = START_TIMEOUT_S, **options: Unpack[WorkspaceOptions]
+    ) -> Workspace:
+        """Starts a container in which commands can be run, and waits until it is running.
+
+        The workspace ends with `close`, with its `with` block, or when the object is discarded.
+
+        Args:
+            image: The name of a container image, a `docker save` archive, or an OCI directory.
+            timeout: The maximum time to wait for the start, in seconds.
+            options: See `WorkspaceOptions`.
+
+        Raises:
+            Refused: No machine can be rented, or the workspace has failed to start.
+            Timeout: The workspace did not start within `timeout`, and has been cancelled.
+        """
+        return _workspace.start(self._program, image, timeout, options)
+
+    def connect(self, id_or_name: str, *, timeout: float | None = START_TIMEOUT_S) -> Workspace:
+        """Connects to an existing workspace, or to a job's first task. Closing the result leaves the job running.
+
+        Raises:
+            Refused: The job has ended ("job_closed"), or this key may not connect to it.
+            Timeout: The task did not start within `timeout` seconds.
+        """
+        return _workspace.connect(self._program, self.job(id_or_name), timeout)
 
     def rent(
         self,

@@ -5,7 +5,8 @@ import logging
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib import metadata
@@ -15,6 +16,8 @@ from typing import Any
 from ._errors import LocalError, Timeout, UsageError, of_exit_status
 
 log = logging.getLogger("matrixai")
+
+_WAIT_INTERVAL_S = 0.1
 
 
 def find(named: str | os.PathLike[str] | None) -> str:
@@ -55,14 +58,16 @@ class Program:
         timeout_s: float | None = None,
         remarks: bool = False,
         grace_s: float = 0,
+        on_wait: Callable[[], None] | None = None,
     ) -> Any:
         """Runs a subcommand and returns its JSON result. With `remarks`, its standard error is logged.
 
         After a timeout or Ctrl-C, the program gets SIGTERM and `grace_s` seconds to clean up before it is killed.
+        `on_wait` is called ten times a second while the program runs, and excludes `stdin`.
         """
         with self.start(["--output=json", *args], secrets=secrets) as child:
             try:
-                stdout, stderr = child.communicate(stdin, timeout_s)
+                stdout, stderr = _wait(child, timeout_s, on_wait) if on_wait else child.communicate(stdin, timeout_s)
             except subprocess.TimeoutExpired:
                 raise Timeout(f"`matrixai {' '.join(args[:2])}` did not finish within {timeout_s} s") from None
             finally:
@@ -103,6 +108,18 @@ class Program:
             finally:
                 child.kill()
                 child.wait()
+
+
+def _wait(child: "subprocess.Popen[str]", timeout_s: float | None, on_wait: Callable[[], None]) -> tuple[str, str]:
+    """Works like `communicate`, and calls `on_wait` meanwhile."""
+    started = time.monotonic()
+    while True:
+        try:
+            return child.communicate(timeout=_WAIT_INTERVAL_S)
+        except subprocess.TimeoutExpired:
+            if timeout_s is not None and time.monotonic() - started >= timeout_s:
+                raise
+        on_wait()
 
 
 def _value(status: int, stdout: str, stderr: str) -> Any:

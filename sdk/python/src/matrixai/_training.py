@@ -8,7 +8,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict, cast
 
-from . import _infer_options, _tables
+from . import _infer_options, _tables, _tracking
 from ._answers import InputSummary, Verification, input_of, verification_of
 from ._errors import UsageError
 from ._job import Job
@@ -44,6 +44,10 @@ class TrainingOptions(TypedDict, total=False):
     project: str
     """The project under which usage reports list the job. It is public, and replaces that of the `Cluster`."""
     public: bool
+    tensorboard: FilePath
+    """The directory, outside `out`, to which TensorBoard event files are written during the training."""
+    callback: _tracking.MetricsCallback
+    """A function that is called with each step's number and metrics during the training, in the calling thread."""
 
     objective: Literal["sft", "dpo", "grpo"]
     """By default, "grpo" with a reward, "dpo" if the data has chosen and rejected answers, and otherwise "sft"."""
@@ -138,6 +142,7 @@ def run(
     rewards, targets = plain.pop("reward", None) or [], plain.get("targets")
     if targets is not None and not isinstance(targets, str):
         plain["targets"] = ",".join(targets)
+    callback = plain.pop("callback", None)
     columns = plain.pop("columns", None) or {}
     if not isinstance(columns, Mapping):
         raise UsageError('columns must be a dictionary, such as {"prompt": "task"}')
@@ -151,9 +156,9 @@ def run(
         if not _infer_options.names_machines(cast("_infer_options.MachineOptions", options)):
             raise UsageError("a training needs machines: pass budget, own_machines=True or here=True")
         args.append("--yes")
-    with _data_file(data) as path:
+    with _data_file(data) as path, _tracking.forwarded(callback) as (tracking, deliver):
         command = ["train", f"--model={os.fspath(model)}", f"--data={path}", f"--out={out}", *args]
-        value = program.ask(*command, timeout_s=timeout, remarks=True, grace_s=_GRACE_S)
+        value = program.ask(*command, *tracking, timeout_s=timeout, remarks=True, grace_s=_GRACE_S, on_wait=deliver)
     objective, escrow = value.get("objective", {}), value.get("escrow", {})
     known = Evaluation.__annotations__
     return TrainedModel(
