@@ -1,21 +1,26 @@
 """Functions on the cluster's machines."""
 
 import functools
+import json
 import os
 import pickle
 import signal
 import subprocess
 import sys
 import threading
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from live import DEADLINE_S, Live, until
 
 import matrixai
-from matrixai import Cluster
+from matrixai import Cluster, _remote
+from matrixai._follow import Stream
+from matrixai._progress import Progress
 
 
 @dataclass
@@ -25,6 +30,41 @@ class Point:
 
 def scaled(factor: int, point: Point) -> int:
     return factor * point.x
+
+
+@pytest.fixture
+def notebook(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Replaces IPython with a mock of a notebook's kernel, and returns the texts that it has displayed."""
+    shown = []
+
+    def display(content: dict[str, str], **_: bool) -> object:
+        shown.append(content["text/plain"])
+        return SimpleNamespace(update=display)
+
+    monkeypatch.setitem(sys.modules, "IPython", SimpleNamespace(get_ipython=lambda: SimpleNamespace(kernel=None)))
+    monkeypatch.setitem(sys.modules, "IPython.display", SimpleNamespace(display=display))
+    return shown
+
+
+def test_progress_is_throttled_and_ends_with_the_last_count(notebook: list[str]) -> None:
+    progress = Progress("calls")
+    for done in range(10_001):
+        progress.update(done, 10_000)
+    progress.close()
+    progress.update(0, 1)
+    assert len(notebook) < 1_000 and notebook[-1] == "calls: 10,000 of 10,000"
+
+
+def test_output_may_be_split_anywhere(capsys: pytest.CaptureFixture[str]) -> None:
+    report = json.dumps(_remote.warning("take care", FutureWarning, "a.py", 1))
+    stream = Stream("stderr")
+    data = f"ü\r{_remote.RECORD}{report}\n{_remote.RECORD}Traceback\n\x1b]0;title\x9c\n".encode()
+    with warnings.catch_warnings(record=True) as shown:
+        warnings.simplefilter("always")
+        for byte in data:
+            stream.feed(bytes([byte]))
+    assert [str(one.message) for one in shown] == ["take care"]
+    assert capsys.readouterr().err == "ü\r\\x1b]0;title\\x9c\n"
 
 
 def states(live: Live, name: str) -> list[str]:
@@ -67,6 +107,55 @@ def test_an_exception_comes_with_its_traceback(cluster: Cluster) -> None:
     assert error.traceback.startswith("Traceback")
 
 
+def test_an_exception_keeps_the_users_class_and_is_printed_once(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    class Diverged(ArithmeticError):
+        pass
+
+    def train(step: int) -> None:
+        raise Diverged(step, "loss")
+
+    with pytest.raises(Diverged, match=r'in train\n +raise Diverged\(step, "loss"\)') as caught:
+        cluster.map(train, [7])
+    assert isinstance(caught.value, matrixai.RemoteError) and caught.value.args == (7, "loss")
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("tasks", [2, 17])
+def test_output_and_warnings_are_relayed(cluster: Cluster, capsys: pytest.CaptureFixture[str], tasks: int) -> None:
+    def chatty(x: int) -> None:
+        sys.stdout.write(f"\x1b[31mitem {x}\x07\n")
+        sys.stderr.write("!")
+        warnings.warn("take care", FutureWarning)
+
+    with pytest.warns(FutureWarning, match="^take care$"):
+        cluster.map(chatty, range(tasks))
+    out, err = capsys.readouterr()
+    assert (sorted(out.splitlines()), err) == (sorted(rf"item {x}\x07" for x in range(tasks)), "!" * tasks)
+
+
+def test_a_warning_that_is_an_error_stops_the_job(live: Live, cluster: Cluster) -> None:
+    def careless(_: int) -> None:
+        warnings.warn("take care", FutureWarning)
+        signal.pause()
+
+    with pytest.raises(FutureWarning, match="take care"):
+        cluster.map(careless, [1], name="careless")
+    assert states(live, "careless") == ["cancelled"]
+
+
+def test_a_notebook_shows_progress(cluster: Cluster, notebook: list[str]) -> None:
+    cluster.map(str, range(5), chunk_size=2, name="five")
+    assert "five: 0 of 5" in notebook and notebook[-1] == "five: 5 of 5"
+
+
+def test_an_argument_of_submit_is_refused_with_a_remedy(cluster: Cluster) -> None:
+    arguments: dict[str, Any] = {"keep": ["o.txt"]}
+    with pytest.raises(matrixai.UsageError, match="map has no option keep: let the function return"):
+        cluster.map(str, [1], **arguments)
+
+
 def test_an_error_carries_the_results_before_it(cluster: Cluster) -> None:
     # The tasks run one after the other, so the first has ended when the second fails.
     with pytest.raises(matrixai.RemoteError, match="3 of 4 results") as caught:
@@ -81,15 +170,9 @@ def test_return_exceptions_gives_each_item_its_result_or_error(cluster: Cluster)
         return object() if x == 5 else 4 // x
 
     got = cluster.map(risky, [4, 0, 5, 2, 1, 1, 9], chunk_size=3, return_exceptions=True)
-    errors = [matrixai.RemoteError, matrixai.UnsafeResult]
-    assert [type(one) if isinstance(one, Exception) else one for one in got] == [
-        1,
-        *errors,
-        2,
-        4,
-        4,
-        matrixai.JobFailed,
-    ]
+    codes = [one.code if isinstance(one, matrixai.MatrixAIError) else one for one in got]
+    assert codes == [1, "remote_exception", "unsafe_result", 2, 4, 4, "failed"]
+    assert isinstance(got[1], ZeroDivisionError)
     with pytest.raises(matrixai.JobFailed, match="no Python"):
         cluster.map(str, [1], python="no-such-python", return_exceptions=True)
 
@@ -158,6 +241,7 @@ def test_a_wrong_python_is_reported_with_a_remedy(cluster: Cluster, monkeypatch:
         cluster.map(str, [1], python="no-such-python")
     # This side's version is a mock; the machine's is real.
     monkeypatch.setattr("matrixai._map.PYTHON_VERSION", "3.99")
+    monkeypatch.setattr("matrixai._failures.PYTHON_VERSION", "3.99")
     with pytest.raises(matrixai.JobFailed, match=r'has Python 3\.\d+,.*image="python:3.99"') as caught:
         cluster.map(str, [1])
     assert caught.value.code == "python_version"
@@ -175,7 +259,7 @@ def test_the_right_python_is_found_beside_a_wrong_one(
 
 
 def test_a_timeout_cancels_the_job(live: Live, cluster: Cluster) -> None:
-    with pytest.raises(matrixai.Timeout):
+    with pytest.raises(matrixai.Timeout, match=r"(?s)was still waiting after 0.1 s.*has been cancelled"):
         cluster.map(str, [1], cores=999, timeout=0.1, name="late")
     assert states(live, "late") == ["cancelled"]
 
@@ -195,3 +279,34 @@ matrixai.Cluster().map(time.sleep, [600], name="interrupted")
         finally:
             child.kill()
     assert states(live, "interrupted") == ["cancelled"]
+
+
+@pytest.mark.usefixtures("environment")
+def test_output_appears_while_tasks_run_and_ctrl_c_keeps_the_finished_results(live: Live) -> None:
+    script = """
+import matrixai, signal
+signal.signal(signal.SIGINT, signal.default_int_handler)
+def work(x):
+    if x != 1:
+        print(f"item {x} is running\\n", end="")
+        signal.pause()
+    return "finished"
+try:
+    matrixai.Cluster().map(work, [0, 1, 2], name="kept")
+except KeyboardInterrupt as interrupt:
+    print(interrupt.results)
+"""
+    with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True) as child:
+        watchdog = threading.Timer(DEADLINE_S, child.kill)
+        watchdog.start()
+        try:
+            assert child.stdout is not None
+            assert {child.stdout.readline() for _ in range(2)} == {"item 0 is running\n", "item 2 is running\n"}
+            [name] = [job["name"] for job in live.run("owner", "job", "list", "--mine") if "kept-" in job["name"]]
+            until("one task has finished", lambda: live.cluster("owner").job(name).results())
+            child.send_signal(signal.SIGINT)
+            assert child.stdout.read() == "{1: 'finished'}\n"
+        finally:
+            watchdog.cancel()
+            child.kill()
+    assert states(live, "kept") == ["cancelled"]

@@ -16,6 +16,7 @@ import pytest
 from matrixai import UnsafeResult
 from matrixai._plain import load
 from matrixai._remote import NotPlain, dump_plain
+from matrixai._remote_values import _PlainPickler
 
 # These libraries are imported by name, because the type checker has no stubs for them.
 pandas, polars, pyarrow = map(importlib.import_module, ("pandas", "polars", "pyarrow"))
@@ -212,6 +213,7 @@ def test_forged_tables_are_refused() -> None:
         ("Series", 1, pandas.RangeIndex(1 << 50), None, {}),
         ("DataFrame", [one], pandas.RangeIndex(1 << 50), labels, {}),
         ("Index", numpy.fromiter([tuple(range(2_000))], object), None, ""),
+        ("Index", pandas.arrays.NumpyExtensionArray(numpy.fromiter([tuple(range(2_000))], object)), None, ""),
         ("Timestamp", numpy.datetime64(0, "s"), "dateutil//etc/localtime"),
         ("Timestamp", numpy.datetime64(0, "s"), "../../../etc/localtime"),
         ("periods", one, "0D"),
@@ -232,3 +234,18 @@ def test_damage_raises_nothing_else() -> None:
             data[chance.randrange(len(data))] = chance.randrange(256)
             with suppress(UnsafeResult):
                 load(data)
+
+
+def test_fields_of_other_values_raise_nothing_else() -> None:
+    chance = random.Random(1)
+    values = [*ARRAYS, *SCALARS, *COLUMNS.values(), *INDEXES, *FRAMES, *ARROW, POLARS]
+    values += [column.array for column in COLUMNS.values()]
+    genuine = [_PlainPickler(io.BytesIO()).persistent_id(value) or () for value in values]
+    others = [*values, *(field for fields in genuine for field in fields[1:])]
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for _ in range(2_000):
+            fields = list(chance.choice([one for one in genuine if len(one) > 1]))
+            fields[chance.randrange(1, len(fields))] = chance.choice(others)
+            with suppress(UnsafeResult):
+                load(forged(*fields))

@@ -3,13 +3,14 @@
 The machines cache an environment under the hash of that file, so its text must depend only on the installed packages.
 """
 
+import importlib
 import json
 import os
 import re
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from importlib import metadata
 from pathlib import Path
@@ -136,14 +137,45 @@ def _installed() -> _Packages:
         # As for imports, the first entry of `sys.path` wins. An interrupted installation may have left no metadata.
         if distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or distribution.read_text(""):
             names = distribution.metadata.get_all("Name") or [""]
-            found.setdefault(re.sub(r"[-_.]+", "-", names[0]).lower(), distribution)
+            found.setdefault(_normalised(names[0]), distribution)
     if len(found) > _DISTRIBUTIONS_MAX:
         raise UsageError(f"this interpreter has more than {_DISTRIBUTIONS_MAX} packages: list fewer in requirements=")
     packages = _Packages()
     for name, distribution in found.items():
         if _NAME.fullmatch(name) and not _OMITTED.fullmatch(name):
             packages.add(name, distribution)
+    # A series of `pip install` commands often leaves conflicts behind, but pip refuses to install them in one command.
+    for name, requirer in _conflicts(found, {line.split("==")[0].split(" @ ")[0] for line in packages.lines}).items():
+        if any(line.startswith(f"{name}==") for line in packages.lines):
+            packages.lines = [name if line.startswith(f"{name}==") else line for line in packages.lines]
+            log.warning("the machines install another version of %s, because %s does not accept yours", name, requirer)
     return packages
+
+
+def _conflicts(installed: dict[str, metadata.Distribution], requirers: set[str]) -> dict[str, str]:
+    """Returns the packages whose installed version is refused by one of `requirers`, each with that package."""
+    parse = None
+    # `packaging` is no dependency of this package, but nearly every environment has it, at least inside pip.
+    for module in ("packaging.requirements", "pip._vendor.packaging.requirements"):
+        with suppress(ImportError):
+            parse = parse or importlib.import_module(module).Requirement
+    conflicts: dict[str, str] = {}
+    for requirer in sorted(requirers & installed.keys()):
+        for text in installed[requirer].requires or ():
+            # pip reports invalid metadata itself.
+            with suppress(ValueError):
+                if parse is None or "extra" in text.partition(";")[2]:
+                    continue
+                wanted = parse(text)
+                name = _normalised(wanted.name)
+                applies = name in installed and (wanted.marker is None or wanted.marker.evaluate())
+                if applies and not wanted.specifier.contains(installed[name].version, prereleases=True):
+                    conflicts.setdefault(name, requirer)
+    return conflicts
+
+
+def _normalised(name: str) -> str:
+    return re.sub(r"[-_.]+", "-", name).lower()
 
 
 def _origin(distribution: metadata.Distribution) -> dict[str, Any]:

@@ -8,12 +8,13 @@ import pickle
 import secrets
 import signal
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from . import _environment, _failures, _parcel, _plain
+from . import _environment, _failures, _follow, _parcel, _plain
 from ._errors import (
     JobFailed,
     MatrixAIError,
@@ -25,9 +26,11 @@ from ._errors import (
 from ._failures import PYTHON_VERSION
 from ._job import Job, ensure_checked
 from ._options import JobOptions, listed
+from ._output import printable
 from ._program import log
+from ._progress import Progress
 from ._records import Status, Task
-from ._remote import OUTCOME
+from ._remote import OUTCOME, RECORD
 from ._user_types import UserTypes
 
 if TYPE_CHECKING:
@@ -36,6 +39,12 @@ if TYPE_CHECKING:
 # Each task starts an interpreter and writes a file, so tasks have overhead. This many are enough to balance the load.
 _TASKS_BY_DEFAULT_MAX = 1_000
 _PARCEL = "matrixai-map"
+# The arguments of `submit` that `map` sets itself, with the remedy for each.
+_SUBMIT_ONLY = {
+    "keep": "let the function return the file's contents, or use submit(command, keep=...) and Job.fetch",
+    "tasks": "chunk_size sets the number of items per task",
+    "stop_after_fails": "it stops at the first failure, unless you pass return_exceptions=True",
+}
 
 
 @dataclass(frozen=True)
@@ -56,30 +65,57 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
         raise UsageError("chunk_size must be at least 1")
     if options.get("wasm") is not None:
         raise UsageError("map runs a Python function, so it takes no module: use submit(arguments, wasm=...)")
+    for name, remedy in _SUBMIT_ONLY.items():
+        if name in options:
+            raise UsageError(f"map has no option {name}: {remedy}")
     if not call.items:
         return []
     size = call.chunk_size or math.ceil(len(call.items) / _TASKS_BY_DEFAULT_MAX)
     chunks = [call.items[first : first + size] for first in range(0, len(call.items), size)]
-    with tempfile.TemporaryDirectory(prefix="matrixai-") as temporary, _environment.resolved(options) as resolved:
-        parcel, fetched = Path(temporary, _PARCEL), Path(temporary, "fetched")
-        user_types = _parcel.write(parcel, call.function, chunks)
-        resolved["inputs"] = [*listed("inputs", resolved.get("inputs") or ()), parcel]
-        job, ending = _complete(cluster, call, len(chunks), timeout_s, resolved)
-        outcomes = _Outcomes(job, call, size, fetched, user_types)
-        if isinstance(ending, Status) and ending.succeeded:
-            if options.get("require_check"):
-                ensure_checked(ending)
-            job.fetch(fetched)
-            for task in range(len(chunks)):
-                outcomes.read_success(task)
-        else:
-            outcomes.read_ended_tasks()
-        return outcomes.conclude(ending)
+    outcomes = None
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="matrixai-") as temporary,
+            _environment.resolved(options) as resolved,
+            closing(Progress(options.get("name") or "map")) as progress,
+        ):
+            progress.update(0, len(call.items))
+            parcel = Path(temporary, _PARCEL)
+            user_types = _parcel.write(parcel, call.function, chunks)
+            resolved["inputs"] = [*listed("inputs", resolved.get("inputs") or ()), parcel]
+
+            def show(status: Status) -> None:
+                progress.update(min(status.done * size, len(call.items)), len(call.items))
+
+            job, ending = _complete(
+                cluster, call, len(chunks), timeout_s, resolved, show if progress.is_shown else None
+            )
+            outcomes = _Outcomes(job, call, size, Path(temporary, "fetched"), user_types)
+            if isinstance(ending, Status) and ending.succeeded:
+                if options.get("require_check"):
+                    ensure_checked(ending)
+                job.fetch(outcomes.fetched)
+                for task in range(len(chunks)):
+                    outcomes.read_success(task)
+            else:
+                outcomes.read_ended_tasks()
+            failed = len(outcomes.errors) if call.return_exceptions and isinstance(ending, Status) else 0
+            progress.update(len(outcomes.results) + failed, len(call.items))
+            return outcomes.conclude(ending)
+    except KeyboardInterrupt as interrupt:
+        # Ctrl-C may also arrive before the job exists, or while its results are being read.
+        _attach(interrupt, outcomes.results if outcomes else {}, len(call.items))
+        raise
 
 
 def _complete(
-    cluster: Cluster, call: Call, tasks: int, timeout_s: float | None, options: JobOptions
-) -> tuple[Job, Status | Timeout]:
+    cluster: Cluster,
+    call: Call,
+    tasks: int,
+    timeout_s: float | None,
+    options: JobOptions,
+    on_status: Callable[[Status], None] | None,
+) -> tuple[Job, Status | BaseException]:
     """Submits the job and waits for it. An interrupted job is cancelled, since it would cost money and go unread."""
     # An interruption may arrive after submission but before the id is known. The unique name then identifies the job.
     name = options["name"] = f"{options.get('name') or 'map'}-{secrets.token_hex(4)}"
@@ -89,18 +125,33 @@ def _complete(
     job = None
     try:
         job = cluster.submit(command, tasks=tasks, keep=[OUTCOME], stop_after_fails=fails_max, **options)
-        return job, job.wait(timeout_s, check=False)
+        return job, _follow.wait(job, tasks, timeout_s, on_status)
     except BaseException as cause:
         if job is None and isinstance(cause, MatrixAIError) and not isinstance(cause, OutcomeUnknown):
             raise
+        fate = "The job has been cancelled."
         try:
             (job or cluster.job(name)).cancel()
         except MatrixAIError as error:
+            fate = "The job could not be cancelled."
             if error.code != "not_found":
                 log.warning("job %s may still run (`matrixai stop %s`): %s", name, name, error)
         if job is not None and isinstance(cause, Timeout):
+            return job, Timeout(f"{printable(str(cause))}\n{fate}")
+        if job is not None and isinstance(cause, KeyboardInterrupt | Warning):
             return job, cause
         raise
+
+
+def _attach(error: BaseException, results: dict[int, Any], count: int) -> None:
+    """Gives an exception the results that were already paid for, and mentions them when it is printed."""
+    note = f"{len(results)} of {count} results are in this error's `results`."
+    vars(error)["results"] = dict(sorted(results.items()))
+    if results and isinstance(error, MatrixAIError):
+        _failures.append_to_message(error, f"\n\n{note}")
+    elif results:
+        # Python 3.10 has no `add_note`, and ignores this attribute.
+        vars(error)["__notes__"] = [note]
 
 
 @dataclass
@@ -149,24 +200,21 @@ class _Outcomes:
             else:
                 self._read_failure(task)
 
-    def conclude(self, ending: Status | Timeout) -> list[Any]:
+    def conclude(self, ending: Status | BaseException) -> list[Any]:
         """Returns the list for `map`, or raises the main error with the results that were already paid for."""
         count = len(self.call.items)
         merged = {**self.errors, **self.results} if self.call.return_exceptions and self.has_started else self.results
         ran_to_its_end = isinstance(ending, Status) and (ending.succeeded or ending.state == "failed")
         if ran_to_its_end and len(merged) == count:
             return [merged[index] for index in range(count)]
-        error: MatrixAIError
-        if isinstance(ending, Timeout):
+        error: BaseException
+        if isinstance(ending, BaseException):
             error = ending
         elif ran_to_its_end and self.errors:
             error = next(iter(self.errors.values()))
         else:
-            error = JobFailed(f"job {self.job.id} is {ending.state}. {ending.reason}".rstrip(), ending.state)
-        error.results = dict(sorted(self.results.items()))
-        if self.results:
-            note = f"{len(self.results)} of {count} results are in this error's `results`."
-            _failures.append_to_message(error, f"\n\n{note}")
+            error = JobFailed(f"job {self.job.id} is {ending.state}. {printable(ending.reason)}".rstrip(), ending.state)
+        _attach(error, self.results, count)
         raise error
 
     def _read_failure(self, task: Task) -> None:
@@ -207,4 +255,5 @@ def _has_outcome(task: Task) -> bool:
 
 def _without_result(task: Task, where: str) -> JobFailed:
     advice = f'\nIf it has no Python, add image="python:{PYTHON_VERSION}".' if task.end == "not_started" else ""
-    return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{task.stderr}".rstrip() + advice)
+    stderr = printable(task.stderr.replace(RECORD, ""))
+    return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{stderr}".rstrip() + advice)

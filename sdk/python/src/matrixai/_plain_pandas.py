@@ -1,7 +1,7 @@
 """Builds pandas objects from untrusted fields, through pandas' public constructors, which validate them.
 
 pandas accepts strings for dtypes and time zones, and resolves them in registries and in the file system. No such string
-from a machine reaches it. Arrays that pandas uses as indices are copied, so that nothing changes them after validation.
+from a machine reaches it unchecked. Arrays that pandas uses as indices are copied, so that nothing changes them later.
 """
 
 import datetime
@@ -61,7 +61,8 @@ def _series(values: Any, index: Any, name: Any, attrs: dict[Any, Any]) -> Any:
 
 
 def _index(values: Any, name: Any, frequency: str) -> Any:
-    if _values(values).dtype == object:
+    # pandas hashes labels, and several kinds of arrays can hold arbitrary objects.
+    if getattr(_values(values).dtype, "type", None) is library("numpy").object_:
         for label in values:
             key(label)
     index = library("pandas").Index(values, dtype=values.dtype, name=key(name), copy=True, tupleize_cols=False)
@@ -106,9 +107,10 @@ def _strings(text: str, lengths: Any, storage: str, uses_na: bool) -> Any:
     return pandas.array(values, dtype)
 
 
-def _zone(zone: Any) -> datetime.tzinfo:
+def _zone(zone: Any) -> datetime.tzinfo | str:
     if type(zone) is str and _ZONE.fullmatch(zone):
-        return zoneinfo.ZoneInfo(zone)
+        # Once the name is known to be in the IANA database, pandas may choose its usual library for time zones.
+        return zoneinfo.ZoneInfo(zone).key
     return datetime.timezone(exactly(datetime.timedelta, zone))
 
 

@@ -64,6 +64,6 @@ class Progress:
 
     def _content(self) -> dict[str, str]:
         done, total = self._counts
-        text = f"{self._label}: {done:,} of {total:,}"
+        text = f"{self._label}: {done:,} of {total:,}" if total else self._label
         bar = f'<progress value="{done}" max="{max(total, 1)}"></progress>'
         return {"text/plain": text, "text/html": f"{bar} {html.escape(text)}"}
