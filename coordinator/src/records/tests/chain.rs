@@ -24,6 +24,8 @@ pub(super) struct Chain {
     /// The project of the next envelopes, and the earliest time of the next entry in ms.
     pub(super) project: String,
     pub(super) resume_ms: u64,
+    /// The time between two entries, in ms.
+    pub(super) step_ms: u64,
     /// The sum of each account's statement, in minor units.
     pub(super) gains: BTreeMap<AccountId, i128>,
 }
@@ -53,6 +55,7 @@ impl Chain {
             jobs: Vec::new(),
             project: String::new(),
             resume_ms: 0,
+            step_ms: 1_000,
             gains: BTreeMap::new(),
         };
         let policy = v1::RetirementPolicy { after_s: 0, count_max: 0, bytes_max: 0 };
@@ -72,10 +75,10 @@ impl Chain {
         chain
     }
 
-    /// Applies an envelope a second after the last one, and returns the ids that it has created.
+    /// Applies an envelope one step after the last one, and returns the ids that it has created.
     pub(super) fn apply(&mut self, key: [u8; 32], kinds: Vec<Kind>) -> Vec<JobId> {
         let (index, now_ms) =
-            (self.state.index() + 1, self.resume_ms.max(self.state.now_ms() + 1_000));
+            (self.state.index() + 1, self.resume_ms.max(self.state.now_ms() + self.step_ms));
         let commands = kinds.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
         let envelope = v1::Envelope {
             cluster_id: self.state.cluster_id().to_vec(),

@@ -30,6 +30,8 @@ fn key(kind: &str, number: u64) -> [u8; 32] {
 /// Gives Bob's account its members, machines and money.
 fn laboratory() -> Chain {
     let mut chain = Chain::new();
+    // Reports that arrive seconds apart would make every lease look late, and idle machines would steal it.
+    chain.step_ms = 1;
     chain.apply(BOB, vec![Kind::FaucetDraw(v1::FaucetDraw { amount: FAUCET.to_string() })]);
     for number in 0..MEMBERS {
         let terms = v1::MemberTerms {
