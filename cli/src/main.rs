@@ -40,6 +40,7 @@ mod tablefile;
 mod task_stream;
 mod terminal;
 mod trace_export;
+mod tracking;
 #[cfg(feature = "servers")]
 mod up;
 

@@ -127,7 +127,11 @@ pub(crate) enum JobCommand {
     /// Show what submitting a job file would do, without submitting it.
     Plan { file: PathBuf },
     /// Follow a job's progress until it ends.
-    Watch { job: String },
+    Watch {
+        job: String,
+        #[command(flatten)]
+        tracking: super::TrackingArgs,
+    },
     /// Print the history of a job's events since its submission.
     ///
     /// `job logs` prints the output of its tasks.

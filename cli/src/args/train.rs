@@ -34,7 +34,7 @@ pub(crate) struct TrainArgs {
     pub(crate) device: Option<DeviceChoice>,
     /// Train a model that predicts this column (name or number) of the --data table, which is a
     /// CSV, Parquet or spreadsheet file.
-    #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link"], help_heading = DATA)]
+    #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link", "tensorboard", "metrics"], help_heading = DATA)]
     pub(crate) label: Option<String>,
     #[command(flatten)]
     pub(crate) options: TrainOptions,
@@ -42,6 +42,8 @@ pub(crate) struct TrainArgs {
     pub(crate) market: MarketOptions,
     #[command(flatten)]
     pub(crate) table: super::TableArgs,
+    #[command(flatten)]
+    pub(crate) tracking: super::TrackingArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -74,7 +74,7 @@ pub(crate) struct MarketOptions {
     #[arg(long)]
     pub(crate) plan: bool,
     /// Exit once the job is submitted. `job result JOB --model FOLDER` downloads the model later.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["tensorboard", "metrics"])]
     pub(crate) detach: bool,
     /// Reserve the money without asking for confirmation.
     #[arg(long, short)]

@@ -14,6 +14,7 @@ use crate::{
     language::cluster::{self as training, Submission},
     output,
     result::{self, ReceiptExtras},
+    tracking::{Tracker, job::track_during},
 };
 use matrixai_client::{
     Client, Error, ErrorKind, JobState, Result,
@@ -156,13 +157,14 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             output::show(context.format, &value, || progress_with_shares(&job, live.as_ref()));
             Ok(())
         }
-        JobCommand::Watch { job } => {
+        JobCommand::Watch { job, tracking } => {
             let client = context.client().await?;
             let id = context.resolve_id(IdKind::Job, &job).await?;
             if let Ok(signer) = context.signer() {
                 super::storage::renew_in_background(&client, signer, &id);
             }
-            let job = watch_progress(&client, &id).await?;
+            let tracker = Tracker::open(&tracking, None)?;
+            let job = track_during(tracker, (&client, &id), watch_progress(&client, &id)).await?;
             if job.deleted_ms == 0
                 && context.signer().is_ok()
                 && let Err(error) = fetch::copy_to_bucket(&client, &job).await

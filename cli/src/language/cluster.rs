@@ -2,9 +2,10 @@
 
 use super::{earlier_model, line, next_steps, places, staged};
 use crate::{
-    args::{ModelMarketArgs, TrainArgs},
+    args::{ModelMarketArgs, TrackingArgs, TrainArgs},
     commands::{CliContext, progress},
     confirm, inputs, output, proof, result,
+    tracking::{Tracker, job::track_during},
 };
 use matrixai_client::training::RentalOptions;
 use matrixai_client::{
@@ -29,11 +30,21 @@ pub(crate) struct Submission<'a> {
     pub(crate) yes: bool,
     /// The output directory.
     pub(crate) out: Option<&'a Path>,
+    /// The destinations of the training's metrics.
+    pub(crate) tracking: Option<&'a TrackingArgs>,
+}
+
+impl Submission<'_> {
+    /// Opens the destinations of the metrics of a training that saves its model in `directory`.
+    pub(super) fn tracker(&self, directory: Option<&Path>) -> Result<Tracker> {
+        let tracking = self.tracking.filter(|_| !self.plan_only);
+        tracking.map_or_else(|| Ok(Tracker::default()), |args| Tracker::open(args, directory))
+    }
 }
 
 /// Runs `matrixai train` on a cluster, which is the case without `--here`.
 pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
-    let TrainArgs { options, market, out, .. } = args;
+    let TrainArgs { options, market, out, tracking, .. } = args;
     let file = LanguageFile {
         name: market.name.clone(),
         public: market.public,
@@ -46,6 +57,7 @@ pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
         detach: market.detach,
         yes: market.yes,
         out: out.as_deref(),
+        tracking: Some(&tracking),
     };
     match market.stages {
         None => run(context, &file, submission).await,
@@ -124,9 +136,10 @@ pub(crate) async fn run(
     directory.iter().try_for_each(|directory| job.metadata().check(directory))?;
     let replaced = directory.as_deref().map_or(Ok(None), earlier_model::plan_line)?;
     let summary = replaced.map_or(summary.clone(), |line| format!("{summary}\n{line}"));
+    let tracker = submission.tracker(directory.as_deref())?;
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
-    follow_job(context, &client, &id, directory.as_deref(), Some(&job)).await
+    follow_job(context, &client, &id, directory.as_deref(), Some(&job), tracker).await
 }
 
 /// Runs a training whose adapter stays in this process: in stages, or on a listed model's host.
@@ -153,7 +166,7 @@ async fn run_attached(
         plan: submission.plan_only,
         yes: submission.yes,
     };
-    Box::pin(staged::run(context, file, market, submission.out)).await
+    Box::pin(staged::run(context, file, market, submission)).await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only
@@ -164,6 +177,7 @@ pub(crate) async fn follow_job(
     id: &[u8],
     directory: Option<&Path>,
     prepared: Option<&LanguageJob>,
+    tracker: Tracker,
 ) -> Result<()> {
     let (full_id, short) = (hex::encode(id), short_id(id));
     let Some(directory) = directory else {
@@ -180,7 +194,7 @@ pub(crate) async fn follow_job(
     if client.job(id).await?.encryption().is_some() {
         crate::commands::storage::renew_in_background(client, context.signer()?, id);
     }
-    let job = progress::watch_progress(client, id).await?;
+    let job = track_during(tracker, (client, id), progress::watch_progress(client, id)).await?;
     save_results(context, client, &job, directory, prepared).await
 }
 

@@ -8,7 +8,7 @@ use super::{
     resources::{self, device_error},
     resumption::Checkpoints,
 };
-use crate::{args::TrainArgs, inputs, output};
+use crate::{args::TrainArgs, inputs, output, tracking::Tracker};
 use matrixai_answers::merge::merge_bytes;
 use matrixai_client::{
     Error, Result,
@@ -96,6 +96,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = LanguageOptions::from(args.options.clone());
     let out = LocalOutput::lock(args.out.as_deref(), &options)?;
     let directory = out.path();
+    let mut tracker = Tracker::open(&args.tracking, Some(directory))?;
     let (admit, time) =
         (|of: &LanguageSpec| check_memory(of, &options), CheckpointFile::template_time(directory));
     let reader = inputs::reader().with_template_time(time).with_native_rewards();
@@ -126,7 +127,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let start = checkpoints.resume(&mut model, training_run)?;
     let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
     let mut source = LocalSteps { training_run, trainer, model, checkpoints };
-    let steps = start.run(training_run, &mut source, &Interrupt::catch()?);
+    let steps = start.run(training_run, &mut source, &Interrupt::catch()?, &mut tracker);
 
     if let Some(error) = prepared.shards().and_then(|store| store.take_failure()) {
         return Err(error);

@@ -1,7 +1,10 @@
 //! The loop of a training that this process drives: steps, progress lines and early stopping.
 
 use super::{interrupt::Interrupt, line};
-use crate::output;
+use crate::{
+    output,
+    tracking::{Figures, StepRecord, Tracker},
+};
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{Error, Result, duration, format::count};
 use matrixai_language::{
@@ -100,6 +103,7 @@ impl TrainingProgress {
         training_run: TrainingRun<'_>,
         source: &mut impl StepSource,
         interrupt: &Interrupt,
+        tracker: &mut Tracker,
     ) -> Self {
         let (total_steps, patience, [_, validation]) = (
             training_run.spec.steps(),
@@ -115,6 +119,10 @@ impl TrainingProgress {
         let started = Instant::now();
         if first == 1 && !steps.evaluate_objective(source) {
             return steps;
+        }
+        tracker.start_at(if first == 1 { 0 } else { first });
+        if first == 1 {
+            tracker.record(&steps.record(Figures::default()));
         }
         let (mut evaluation_time, mut evaluated_at) = (started.elapsed(), steps.time);
         let (mut has_failed, mut failed_in_a_row) = (false, 0);
@@ -152,6 +160,12 @@ impl TrainingProgress {
                 let Some(loss) = steps.unless_failed(loss) else { break };
                 steps.validation_loss = Some(loss);
             }
+            tracker.record(&steps.record(Figures {
+                loss: Some(outcome.loss),
+                tally: Some(tally),
+                learning_rate: Some(training_run.rate(0, step - 1).into()),
+                tokens_per_s: Some(steps.tokens_per_s()),
+            }));
             progress_bar.set_message(steps.progress(total_steps));
             if staged || step == first {
                 let samples =
@@ -242,6 +256,15 @@ impl TrainingProgress {
         objective.evaluations.push((self.weights_step, evaluation.tally));
         self.validation_loss = objective.is_held_out.then_some(evaluation.loss);
         true
+    }
+
+    /// Combines the figures of the latest step with the evaluation of its weights, if there is one.
+    fn record(&self, train: Figures) -> StepRecord {
+        let (step, objective) = (self.weights_step, self.objective.as_ref());
+        let evaluation = objective.and_then(|of| of.evaluations.last());
+        let tally = evaluation.filter(|(at, _)| *at == step).map(|(_, tally)| *tally);
+        let eval = Figures { loss: self.validation_loss, tally, ..Figures::default() };
+        StepRecord { step, objective: objective.map(|of| of.kind), train, eval }
     }
 
     fn unless_failed<T>(&mut self, result: Result<T>) -> Option<T> {

@@ -10,7 +10,7 @@ use super::{
     market,
     progress::{StepSource, TrainingProgress},
 };
-use crate::{args::ModelMarketArgs, commands::CliContext, inputs, output};
+use crate::{args::ModelMarketArgs, commands::CliContext, inputs, output, tracking::Tracker};
 use matrixai_answers::training::PASS_BYTES_MAX;
 use matrixai_client::{
     Error, Result, format,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     context: &CliContext,
     file: &LanguageFile,
     market: ModelMarketArgs,
-    out: Option<&Path>,
+    submission: Submission<'_>,
 ) -> Result<()> {
     let subject = match market.stages {
         Some(_) => "--stages",
@@ -86,7 +86,8 @@ pub(super) async fn run(
     terms.stages.get_or_insert(1);
     let base = (options.model.as_deref(), options.adapter.as_deref());
     let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
-    let directory = staged_output_directory(out, &options.job_name()?)?;
+    let directory = staged_output_directory(submission.out, &options.job_name()?)?;
+    let mut tracker = submission.tracker(Some(&directory))?;
     let admit = |language: &LanguageSpec| match language.lora {
         Some(_) if !language.options.objective.is_sft() => Err(Error::usage(format!(
             "DPO and GRPO need the whole model on each machine, which {subject} does not allow: \
@@ -131,7 +132,14 @@ pub(super) async fn run(
     let interrupt = Interrupt::catch()?;
     let mut stages = TrainingStages::start((&buyer, &terms, &plan), &pinned).await?;
     let outcome = block_in_place(|| {
-        train((&prepared, &options, &pinned), run, &mut stages, &interrupt, &directory)
+        train(
+            (&prepared, &options, &pinned),
+            run,
+            &mut stages,
+            &interrupt,
+            &directory,
+            &mut tracker,
+        )
     });
     let jobs = stages.close().await;
     let mut outcome = outcome?;
@@ -210,13 +218,14 @@ fn train(
     stages: &mut TrainingStages,
     interrupt: &Interrupt,
     directory: &Path,
+    tracker: &mut Tracker,
 ) -> Result<LocalOutcome> {
     let adapter = prepared.initial_adapter()?;
     for _ in 0..=RESTARTS_MAX {
         let trainer = PipelineTrainer::new(run, adapter.as_ref(), 1)
             .map_err(|error| Error::usage(format!("the adapter cannot be used: {error}")))?;
         let mut source = StagedSteps { trainer, stages: &mut *stages };
-        let steps = TrainingProgress::default().run(run, &mut source, interrupt);
+        let steps = TrainingProgress::default().run(run, &mut source, interrupt, tracker);
         let mut failure = steps.failure().cloned();
         if failure.is_none() && !steps.diverged {
             // Without these signatures, a verifier has to repeat the whole training.

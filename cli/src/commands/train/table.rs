@@ -7,6 +7,7 @@ use crate::{
     confirm, inputs,
     language::cluster,
     output, proof,
+    tracking::Tracker,
 };
 use matrixai_client::{
     Client, Error, Result, Signer,
@@ -69,7 +70,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     plan.refusal.map_or(Ok(()), Err)?;
     confirm::announce(&plan.summary, args.market.yes)?;
     let id = job.submit(&client, &signer).await?;
-    cluster::follow_job(context, &client, &id, directory.as_deref(), None).await
+    cluster::follow_job(context, &client, &id, directory.as_deref(), None, Tracker::default()).await
 }
 
 /// Reads the job file of a table, and applies the context's default of `trust`.
