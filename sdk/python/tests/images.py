@@ -18,6 +18,9 @@ FILES = {
     "etc/group": b"root:x:0:\nada:x:1000:\nstaff:x:50:ada\n",
     # Inspect's tool `bash` runs `bash --login -c COMMAND`.
     "bin/bash": b'#!/bin/sh\nshift\nexec sh "$@"\n',
+    # Inspect's checks create and delete a user, which Debian's BusyBox cannot do. The name is the last argument.
+    "bin/adduser": b'#!/bin/sh\nfor name; do :; done\n[ $name = --help ] || echo $name:x:1001:1001::/: >> /etc/passwd\n',
+    "bin/userdel": b'#!/bin/sh\nsed -i "/^$2:/d" /etc/passwd\n',
 }
 
 
@@ -28,7 +31,7 @@ def busybox_image(path: Path, user: str = "root") -> Path:
         pytest.skip("busybox or crun is not installed")
     if subprocess.run(NAMESPACES.split(), capture_output=True, check=False).returncode:
         pytest.skip("this machine does not allow the namespaces of a container")
-    applets = set(subprocess.check_output([busybox, "--list"], text=True).split()) - {"busybox"}
+    applets = set(subprocess.check_output([busybox, "--list"], text=True).split()) - {"busybox", "adduser"}
     links = {f"bin/{name}": "busybox" for name in sorted(applets)} | {"usr/bin/env": "/bin/busybox"}
     directories = dict.fromkeys(["bin", "etc", "home", "root", "usr", "usr/bin"])
     layer = _archive({**directories, **FILES, "bin/busybox": Path(busybox).read_bytes(), **links})
