@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -128,7 +128,7 @@ class TestInOneWorkspace:
 
     def test_failures_are_the_errors_of_the_operating_system(self, box: Workspace) -> None:
         box.run("mkfifo pipe; ln -s loop loop", check=True)
-        for call, number, path in [
+        cases: list[tuple[Callable[[], object], int, str]] = [
             (lambda: box.read_bytes("missing"), errno.ENOENT, "missing"),
             (lambda: box.read_bytes("/etc"), errno.EISDIR, "/etc"),
             (lambda: box.read_bytes("loop"), errno.ELOOP, "loop"),
@@ -138,7 +138,8 @@ class TestInOneWorkspace:
             (lambda: box.run(["missing"]), errno.ENOENT, "missing"),
             (lambda: box.run(["/etc/passwd"]), errno.EACCES, "/etc/passwd"),
             (lambda: box.run(["true"], cwd="nowhere"), errno.ENOENT, "nowhere"),
-        ]:
+        ]
+        for call, number, path in cases:
             with pytest.raises(OSError) as caught:
                 call()
             assert (caught.value.errno, caught.value.filename) == (number, path)
@@ -186,9 +187,10 @@ class TestInOneWorkspace:
         with ThreadPoolExecutor(1) as pool, cluster.connect(box.job.id) as other:
             running = pool.submit(other.run, ["sleep", "600"])
             until("the command runs", lambda: sleepers(box) == 1)
-        for call in (running.result, lambda: other.run("true")):
-            with pytest.raises(matrixai.Refused, match="has been closed"):
-                call()
+        with pytest.raises(matrixai.Refused, match="has been closed"):
+            running.result()
+        with pytest.raises(matrixai.Refused, match="has been closed"):
+            other.run("true")
         assert sleepers(box) == 0
 
 
@@ -201,7 +203,8 @@ def test_a_member_uses_a_workspace_until_it_ends(live: Live, cluster: Cluster, i
         running = pool.submit(workspace.run, ["sleep", "600"])
         until("the command runs", lambda: sleepers(workspace) == 1)
         cluster.job(workspace.job.id).cancel()
-        for call in (running.result, lambda: workspace.read_bytes("/etc/passwd")):
+        calls: list[Callable[[], object]] = [running.result, lambda: workspace.read_bytes("/etc/passwd")]
+        for call in calls:
             with pytest.raises(matrixai.Refused) as caught:
                 call()
             assert caught.value.code == "job_closed"

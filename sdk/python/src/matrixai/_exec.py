@@ -235,7 +235,7 @@ def invalid_reply() -> MatrixAIError:
 def _encode(fields: Sequence[bytes]) -> deque[memoryview]:
     """Returns the pieces of a message, without copying its fields."""
     pieces = [piece for field in fields for piece in (_LENGTH.pack(len(field)), field) if piece]
-    return deque(map(memoryview, [_LENGTH.pack(len(fields)), *pieces] if fields else []))
+    return deque(memoryview(piece) for piece in [_LENGTH.pack(len(fields)), *pieces] if fields)
 
 
 def _send(pipe: int, unsent: deque[memoryview]) -> None:
