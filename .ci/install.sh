@@ -5,12 +5,13 @@ venv=$cache/venv
 system_packages=(
     binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
     passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
-    containernetworking-plugins glewlwyd libfaketime openssl
+    containernetworking-plugins glewlwyd libfaketime libpython3.11-testsuite openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
     numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
     PyYAML types-PyYAML cryptography grpcio grpcio-tools standardwebhooks types-grpcio types-protobuf
+    joblib scikit-learn 'dask[distributed]' optuna
 )
 
 as_root() {

@@ -168,6 +168,19 @@ BENCHMARKS = [
         Figure("difference", "Its difference from the statement", lambda o: o["difference"], at_most=0),
     ]),
 
+    Benchmark("executor", "python", "python3 bench/executor.py target/debug/matrixai", ("sdk/python/src", "cli/infer", "proto/streams", "worker/ssh"), [
+        Figure("round-trip", "Round trip of a trivial call relative to Dask", lambda o: o["round_trip_ms"] / o["dask_round_trip_ms"], digits=2, at_most=1,
+               note=lambda o: f"{o['round_trip_ms']:.1f} and {o['dask_round_trip_ms']:.1f} ms"),
+        Figure("rate", "Trivial calls per second relative to Dask", lambda o: o["calls_per_s"] / o["dask_calls_per_s"], digits=1, at_least=1,
+               note=lambda o: f"{o['calls_per_s']:,.0f} and {o['dask_calls_per_s']:,.0f}"),
+        Figure("search", "Time of a grid search relative to `loky`", lambda o: o["search_ratio"], digits=2, at_most=1.1,
+               note=lambda o: f"{o['first_search_ratio']:.2f} from a cold start, fits of {o['fit_s']:.1f} s"),
+        Figure("scores", "Searches whose scores differ", lambda o: o["different_scores"], at_most=0),
+        Figure("transfers", "Transfers of a 200 MB argument for 1,000 calls on two machines", lambda o: o["transfers"], at_most=2),
+        Figure("faults", "Calls lost or wrong of 10,000, with a worker and the leader killed", lambda o: o["wrong_calls"], at_most=0),
+        Figure("vanished", "Time until the job of a vanished script ends", lambda o: o["vanished_s"], "s", at_most=70),
+    ]),
+
     Benchmark("market", "market", "market --commands 200000 --rounds 3", STATE, [
         Figure("queries", "Commands matched when orders have queries", lambda o: o["query_orders_per_s"] / 1e6, "M/s", 2, at_least=0.5),
         Figure("applied", "Commands without queries, through the state machine", lambda o: o["plain_apply_per_s"] / 1e6, "M/s", 2, at_least=1),

@@ -1,6 +1,9 @@
 """Fixtures: one shared cluster, run by the binary in `MATRIXAI_BIN`. The system needs this minor version of Python."""
 
 import json
+import os
+import shutil
+import sysconfig
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -34,6 +37,35 @@ def environment(live: Live, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
     monkeypatch.setenv("MATRIXAI_CLUSTER", live.address)
     monkeypatch.setenv("MATRIXAI_KEY", str(live.key("owner")))
     monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def mailbox() -> Iterator[Path]:
+    """A directory that the tasks of a machine's owner can use too. Under root, they run as the user `nobody`."""
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o777)
+        yield Path(directory)
+
+
+@pytest.fixture(scope="session")
+def packages() -> Iterator[str]:
+    """This interpreter's installed packages, in a directory that those tasks can read."""
+
+    def link(source: str, target: str) -> None:
+        try:
+            os.link(source, target)
+        except OSError:
+            shutil.copy2(source, target)
+
+    installed = sysconfig.get_path("purelib")
+    if os.geteuid() != 0:
+        yield installed
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o755)
+        # The package under test may be another copy than the installed one.
+        ignore = shutil.ignore_patterns("matrixai")
+        yield shutil.copytree(installed, f"{directory}/site-packages", ignore=ignore, copy_function=link)
 
 
 @pytest.fixture(scope="session")

@@ -31,6 +31,7 @@ class Live:
     def __init__(self, home: Path, children: ExitStack) -> None:
         self.program = os.path.abspath(os.environ["MATRIXAI_BIN"])
         self.home, self.children = home, children
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         ready = self.serve("coordinator", "coordinator", "--grpc=127.0.0.1:0", "--web=127.0.0.1:0")
         self.address: str = ready["grpc"]
         admin = self.run("operator", "account", "key")["key"]
@@ -64,6 +65,7 @@ class Live:
             child = subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=file)
         self.children.enter_context(child)
         self.children.callback(child.kill)
+        self.processes[name] = child
         assert child.stdout is not None
         ready = child.stdout.readline()
         assert ready, log.read_text()

@@ -4,6 +4,8 @@ The package runs the `matrixai` program, which handles all keys, signatures and 
 new job, such as why it is waiting and what it may cost, are logged as warnings to the logger "matrixai".
 """
 
+from contextlib import suppress as _suppress
+
 from ._answers import Answer, InferencePlan, InputSummary, Verification
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog, Listing
@@ -20,6 +22,7 @@ from ._errors import (
     UnsafeResult,
     UsageError,
 )
+from ._executor import Executor, ExecutorStatus
 from ._infer_options import InferenceOptions, MachineOptions, Requests
 from ._job import Job
 from ._options import Duration, JobOptions, Money
@@ -31,6 +34,10 @@ from ._teams import Member, Usage, UsageColumn, UsageRow
 from ._tracking import MetricsCallback
 from ._training import Evaluation, Examples, TrainedModel, TrainingOptions
 from ._workspace import CommandFailed, CommandResult, CommandTimeout, Workspace, WorkspaceOptions
+
+# This registers the backend "matrixai" if joblib is installed.
+with _suppress(ImportError):
+    from . import _joblib  # noqa: F401
 
 __all__ = [
     "Agreement",
@@ -45,6 +52,8 @@ __all__ = [
     "Duration",
     "Evaluation",
     "Examples",
+    "Executor",
+    "ExecutorStatus",
     "InferenceOptions",
     "InferencePlan",
     "InputSummary",

@@ -16,6 +16,7 @@ from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
 from ._errors import MatrixAIError, UsageError
+from ._executor import Executor
 from ._infer_options import InferenceOptions, Requests
 from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
@@ -255,6 +256,41 @@ class Cluster:
         """
         call = _map.Call(function, list(items), chunk_size, python, trust_results, return_exceptions)
         return _map.run(self, call, timeout, options)
+
+    def executor(
+        self,
+        max_workers: int | None = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Sequence[object] = (),
+        idle_timeout: float = 60.0,
+        python: str = "python3",
+        trust_results: bool = False,
+        **options: Unpack[JobOptions],
+    ) -> Executor:
+        """Returns a `concurrent.futures.Executor` that keeps interpreters running on the cluster's machines.
+
+        It takes machines while calls wait, and releases them when they are idle. Without `budget`, it uses only those
+        that cost nothing. A call whose machine is lost is repeated, so a function may run more than once.
+
+        Args:
+            max_workers: The most calls that run at once, up to 4,096. By default only the machines limit them.
+            initializer: A function that each interpreter calls with `initargs` before its first call.
+            initargs: The initializer's arguments.
+            idle_timeout: The seconds after which a machine without calls is released.
+            python: The interpreter on the machines, as for `map`.
+            trust_results: Whether to read results with `pickle`, as for `map`. **The machines can then run any code on
+                this computer.**
+            options: See `JobOptions`. `cores`, `gpus`, `memory`, `time_limit` and `retries` apply to each call. `budget`
+                limits all rentals together, and `rent` is the most machines that are rented at a time (1).
+
+        Raises:
+            ValueError: `max_workers` or `idle_timeout` is out of range.
+            UsageError: An option is invalid or does not suit an executor, or the initializer cannot be pickled.
+            MatrixAIError: The files could not be uploaded.
+        """
+        start = None if initializer is None else (initializer, tuple(initargs), dict[str, Any]())
+        return Executor(self._program, max_workers, start, idle_timeout, python, trust_results, options)
 
     def train(
         self,

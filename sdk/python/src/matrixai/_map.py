@@ -81,7 +81,7 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
         ):
             progress.update(0, len(call.items))
             parcel = Path(temporary, _PARCEL)
-            user_types = _parcel.write(parcel, call.function, chunks)
+            user_types = _parcel.write(parcel, call.function, chunks, _parcel.may_share_packages(call.python, options))
             resolved["inputs"] = [*listed("inputs", resolved.get("inputs") or ()), parcel]
 
             def show(status: Status) -> None:

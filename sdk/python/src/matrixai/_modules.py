@@ -6,6 +6,7 @@ Installed packages are never sent, because they may be compiled for this compute
 
 import ast
 import dis
+import functools
 import importlib.util
 import site
 import sys
@@ -33,6 +34,8 @@ class SourceFile:
     """If false, the file may belong to an editable installation, and the machine's installed copy is preferred."""
 
 
+# An executor asks this and the next function for every call.
+@functools.lru_cache(maxsize=1_024)
 def is_own(file: str | Path | None) -> bool:
     """Whether a module's file or folder is outside the standard library and the installed packages."""
     if not file:
@@ -44,15 +47,17 @@ def is_own(file: str | Path | None) -> bool:
     return not any(path.is_relative_to(Path(place).resolve()) for place in installed)
 
 
-def imported_by_code(code: CodeType) -> Iterator[str]:
-    """Yields the module names that the import statements in a function's body may load."""
-    module = ""
+@functools.lru_cache(maxsize=1_024)
+def imported_by_code(code: CodeType) -> tuple[str, ...]:
+    """Returns the module names that the import statements in a function's body may load."""
+    module, names = "", []
     for instruction in dis.get_instructions(code):
         if instruction.opname == "IMPORT_NAME":
             module = instruction.argval
-            yield module
+            names.append(module)
         elif instruction.opname == "IMPORT_FROM":
-            yield f"{module}.{instruction.argval}"
+            names.append(f"{module}.{instruction.argval}")
+    return tuple(names)
 
 
 def source_files(names: Iterable[str]) -> list[SourceFile]:

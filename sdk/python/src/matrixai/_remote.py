@@ -14,7 +14,6 @@ from __future__ import annotations
 import json
 import os
 import pickle
-import shutil
 import struct
 import sys
 import warnings
@@ -22,9 +21,11 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING or __package__:
     from ._remote_reports import failure, warning
+    from ._remote_setup import HERE, extend_path, require_version
     from ._remote_values import PROTOCOL, NotPlain, dump_plain
 else:
     from _remote_reports import failure, warning
+    from _remote_setup import HERE, extend_path, require_version
     from _remote_values import PROTOCOL, NotPlain, dump_plain
 
 __all__ = ["PROTOCOL", "NotPlain", "dump_plain", "failure", "warning"]
@@ -35,9 +36,6 @@ ITEMS = "items.bin"
 # The index of the chunk's first item in the whole list, and the chunk's offset and length in bytes.
 ENTRY = struct.Struct("<QQQ")
 OUTCOME = "matrixai-outcome"
-# The directories of the user's modules: those beside the script, and those used only if the machine has no copy.
-MODULES = "modules"
-FALLBACK_MODULES = "fallback-modules"
 # On standard error, the text from this character (ASCII's record separator) to the end of the line is not relayed to
 # the user. It is the JSON of a warning, or a line of a traceback, which the caller also receives in OUTCOME.
 RECORD = "\x1e"
@@ -46,15 +44,8 @@ RECORD = "\x1e"
 def main(wanted: str, mode: str, on_failure: str) -> int:
     # Resolve the path now, because the function may change the working directory.
     outcome = os.path.abspath(OUTCOME)
-    version = f"{sys.version_info[0]}.{sys.version_info[1]}"
-    if version == wanted:
-        failures, results = compute(mode == "trusted", on_failure == "continue")
-    else:
-        # Bytecode from another minor version may crash the interpreter or behave differently.
-        other = shutil.which(f"python{wanted}")
-        if other and not os.getenv("MATRIXAI_HANDED_ON"):
-            os.execve(other, [other, *sys.argv], {**os.environ, "MATRIXAI_HANDED_ON": "1"})
-        failures, results = [{"kind": "python_version", "name": version, "traceback": "", "index": None}], b""
+    mismatch = require_version(wanted)
+    failures, results = compute(mode == "trusted", on_failure == "continue") if mismatch is None else ([mismatch], b"")
     for report in failures:
         sys.stderr.writelines(f"{RECORD}{line}\n" for line in report["traceback"].splitlines())
     with open(outcome, "wb") as file:
@@ -69,14 +60,11 @@ def compute(trusted: bool, continues: bool) -> tuple[list[dict[str, Any]], bytes
     import cloudpickle
 
     warnings.showwarning = report_warning
-    here = os.path.dirname(os.path.abspath(__file__))
-    # Modules that came as inputs or with the caller's folder are preferred, since their data files are beside them.
-    sys.path[1:1] = [os.getcwd(), os.path.join(here, MODULES)]
-    sys.path.append(os.path.join(here, FALLBACK_MODULES))
+    extend_path()
     try:
-        with open(os.path.join(here, FUNCTION), "rb") as file:
+        with open(os.path.join(HERE, FUNCTION), "rb") as file:
             function = pickle.load(file)
-        with open(os.path.join(here, ITEMS), "rb") as file:
+        with open(os.path.join(HERE, ITEMS), "rb") as file:
             file.seek(ENTRY.size * int(os.environ["MATRIXAI_INDEX"]))
             first, offset, length = ENTRY.unpack(file.read(ENTRY.size))
             file.seek(offset)
