@@ -7,6 +7,7 @@ import signal
 import sys
 import threading
 import time
+import traceback
 import warnings
 from collections.abc import Iterator
 from concurrent import futures
@@ -145,13 +146,18 @@ def test_ctrl_c_keeps_the_results_and_ends_the_calls(shared: matrixai.Executor, 
 
     def interrupt() -> None:
         until("the third call has started", (mailbox / "started").exists)
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        main = threading.main_thread().ident or 0
+        until("the iterator waits", lambda: "in result" in "".join(traceback.format_stack(sys._current_frames()[main])))
+        signal.pthread_kill(main, signal.SIGINT)
 
     results = shared.map(work, range(5))
     assert [next(results), next(results)] == [0, 10]
+    # Tests in a shell's background inherit that the signal is ignored.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    threading.Thread(target=interrupt).start()
     with pytest.raises(KeyboardInterrupt) as raised:
-        threading.Thread(target=interrupt).start()
         list(results)
+    signal.signal(signal.SIGINT, handler)
     assert vars(raised.value)["results"] == {0: 0, 1: 10}
     assert call(shared, abs, -1) == 1
 
