@@ -318,6 +318,12 @@ BENCHMARKS = [
     Benchmark("grpo-speed", "dpo-and-grpo", "python3 bench/peers/post_training.py speed $MATRIXAI", (*TRAINING, "compute/inference"), [
         Figure("f32", "Speed of GRPO in f32 relative to trl", lambda o: o.number(r"^MatrixAI in f32: \S+ s, # times"), digits=1, at_least=3),
     ]),
+    Benchmark("python-reward", "dpo-and-grpo", f"python3 bench/python_rewards.py $MATRIXAI {SMOLLM2}", (*STEPS, "compute/rewards"), [
+        Figure("rented", "Time of a rented GRPO step with a Python reward relative to the same built-in reward", itemgetter("rented_ratio"), digits=2,
+               at_most=1.1),
+        Figure("here", "The same with `--here`", itemgetter("here_ratio"), digits=2, at_most=1.1),
+        Figure("adapters", "Different adapters among those four trainings", itemgetter("adapters"), at_most=1),
+    ], reports_misses=True),
     Benchmark("large-pairs", "dpo-and-grpo", f"python3 bench/memory.py pairs $MATRIXAI {SMOLLM2}", ("cli/texts", "cli/client"), [
         Figure(name, f"Peak memory of {name.upper()} with 400 MB of data", itemgetter(f"{name}_peak_gib"), "GiB", 2) for name in ("dpo", "grpo")
     ]),

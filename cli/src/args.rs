@@ -41,6 +41,7 @@ mod table;
 mod tracking;
 mod train;
 mod train_market;
+mod train_rewards;
 mod trust;
 mod usage;
 
@@ -85,6 +86,7 @@ pub(crate) use storage::{StorageCommand, VolumeCommand};
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use tracking::TrackingArgs;
 pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
+pub(crate) use train_rewards::RewardArgs;
 pub(crate) use trust::TrustArgs;
 pub(crate) use usage::UsageArgs;
 

@@ -14,6 +14,7 @@ mod progress;
 pub(crate) mod rented;
 pub(crate) mod resources;
 mod resumption;
+mod scoring;
 pub(crate) mod served;
 mod staged;
 

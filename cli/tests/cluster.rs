@@ -8,6 +8,7 @@ mod auditing;
 mod backups;
 mod batches;
 mod blocks;
+mod buyer_rewards;
 mod by_hand;
 mod catalog;
 mod cheating;

@@ -39,9 +39,13 @@ seed = 5
 machines = 3
 "#;
 
-fn market(cpu_limits: &[&str]) -> Cluster {
-    let mut cluster = with_buyer();
+pub(crate) fn market(cpu_limits: &[&str]) -> Cluster {
+    let mut cluster = with_data(with_buyer());
     cluster.add_workers(cpu_limits);
+    cluster
+}
+
+pub(crate) fn with_data(cluster: Cluster) -> Cluster {
     let home = cluster.home.path();
     let pair =
         |n| json!({ "prompt": format!("Is {n} small?"), "chosen": "Yes.", "rejected": "No" });
@@ -53,12 +57,12 @@ fn market(cpu_limits: &[&str]) -> Cluster {
     cluster
 }
 
-fn adapter(cluster: &Cluster, directory: &str) -> Vec<u8> {
+pub(crate) fn adapter(cluster: &Cluster, directory: &str) -> Vec<u8> {
     fs::read(cluster.home.path().join(directory).join("adapter_model.safetensors")).unwrap()
 }
 
 /// Trains on this computer, and asserts that the training had something to learn from.
-fn trained_here(cluster: &Cluster, train: &str) -> (Vec<u8>, Value) {
+pub(crate) fn trained_here(cluster: &Cluster, train: &str) -> (Vec<u8>, Value) {
     let result = buyer(cluster, &format!("{train} --here --out here")).unwrap();
     let objective = &result["objective"];
     assert!(
@@ -96,9 +100,6 @@ fn three_unlike_machines_train_the_adapters_of_a_local_run_and_prove_them() {
         "{job}"
     );
     cluster.run(&["proof", "verify", "grpo", "--all"]);
-
-    let (code, refusal) = buyer(&cluster, &format!("{GRPO} --reward command:true")).unwrap_err();
-    assert!(code == 2 && refusal.contains("--here"), "{refusal}");
     cluster.assert_conserved();
 }
 

@@ -11,6 +11,7 @@
 //! | `connection` | validates one member's messages, and sends it totals and deals |
 //! | `gradient` | assembles and sums coded gradients on a bounded number of blocking threads |
 //! | `retained` | keeps the completed steps that members may still need |
+//! | `rewards` | relays groups to the job's buyer and its rewards back, and measures the wait |
 //! | `storage` | holds blocks in a bounded amount of memory, and otherwise in unlinked files |
 //! | `progress` | keeps the figures for live displays |
 
@@ -19,6 +20,7 @@ mod gradient;
 mod job;
 mod progress;
 mod retained;
+mod rewards;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,10 @@ pub(crate) use connection::Attachment;
 use crate::telemetry::Metrics;
 use gradient::{CodingPool, GradientContext};
 use job::Request;
-use matrixai_proto::{envelope::Signer, v1::TrainingProgress};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{GroupRewards, SampledGroup, TrainingProgress},
+};
 use matrixai_state::{ids::JobId, steps::StepJob};
 use std::{
     collections::BTreeMap,
@@ -112,6 +117,19 @@ impl Aggregator {
         let (reply, progress) = oneshot::channel();
         requests.send(Request::Progress(reply)).await.ok()?;
         progress.await.ok()
+    }
+
+    /// Passes on the buyer's rewards, and returns the next group that needs some. The call waits until
+    /// there is one, so the caller must limit its time.
+    pub(crate) async fn exchange_rewards(
+        &self,
+        id: JobId,
+        rewards: Option<GroupRewards>,
+    ) -> Option<SampledGroup> {
+        let requests = locked(&self.jobs).get(&id)?.requests.clone();
+        let (reply, group) = oneshot::channel();
+        requests.send(Request::Rewards(rewards, reply)).await.ok()?;
+        group.await.ok()
     }
 }
 

@@ -27,6 +27,7 @@ mod peer_processes;
 pub(crate) mod power;
 pub(crate) mod raft;
 mod read_access;
+mod rewards;
 mod routes;
 mod sharing;
 pub(crate) mod snapshots;

@@ -77,7 +77,11 @@ use invitation::Invitation;
 use journal::Journal;
 use matrixai_proto::v1;
 use matrixai_protocol::access::TEAMS_RULES_VERSION;
-use matrixai_protocol::{Hash, ids::machine_id, language::MARKED_ANSWERS_RULES_VERSION};
+use matrixai_protocol::{
+    Hash,
+    ids::machine_id,
+    language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION},
+};
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
@@ -481,6 +485,7 @@ async fn run_worker(
                         marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
                         shares_inputs: disputes && config.artifacts.share,
                         delegated_keys: has_teams,
+                        buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
                         ..arrays.containers.features()
                     };
                     declaration.set_features(takes_features.then(features));

@@ -263,7 +263,7 @@ impl Training {
                 ShareRecord { sum, ..share }
             });
             let shares = shares.collect();
-            self.records.push(StepRecord { step, shares, total: [1; 32] });
+            self.records.push(StepRecord { step, shares, total: [1; 32], waited_ms: 0 });
         }
     }
 

@@ -80,7 +80,12 @@ impl Aggregator {
             };
             let is_false = machines.iter().any(|(_, lies)| *lies);
             let total = if is_false { [0; 32] } else { true_total(step) };
-            StepRecord { step, shares: (0..).zip(&machines).map(share).collect(), total }
+            StepRecord {
+                step,
+                shares: (0..).zip(&machines).map(share).collect(),
+                total,
+                waited_ms: 0,
+            }
         };
         let records: Vec<StepRecord> = view.spec.steps_of(segment).map(record).collect();
         let record = steps::record_hash(&records);
@@ -214,6 +219,7 @@ pub(crate) fn true_share(machine: MachineId, step: u32, examples: Vec<u32>) -> (
     let trace = steps::trace(&steps::digest_salt(&[0; 20], &machine.0, step), [&sum]);
     (
         ShareRecord {
+            rewards: Vec::new(),
             machine: machine.0,
             examples,
             loss: 1,

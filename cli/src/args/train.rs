@@ -39,6 +39,8 @@ pub(crate) struct TrainArgs {
     #[command(flatten)]
     pub(crate) options: TrainOptions,
     #[command(flatten)]
+    pub(crate) rewards: super::train_rewards::RewardArgs,
+    #[command(flatten)]
     pub(crate) market: MarketOptions,
     #[command(flatten)]
     pub(crate) table: super::TableArgs,
@@ -160,8 +162,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "NUMBER", help_heading = OBJECTIVE)]
     pub(crate) beta: Option<f64>,
     /// Reward of a completion: exact or number (compared with the column `answer`), regex:PATTERN, json,
-    /// schema:FILE, length, length:TOKENS or a WASI program FILE.wasm; with --here also FILE.py or
-    /// command:COMMAND. Repeat it for a weighted mean, as in --reward number --reward 0.2:length.
+    /// schema:FILE, length, length:TOKENS or a WASI program FILE.wasm. A Python function in FILE.py or
+    /// FILE.py:FUNCTION, a script and command:COMMAND run on this computer. Repeat it for a weighted mean, as in --reward number --reward 0.2:length.
     /// The reward last-number is the rule that number had in earlier releases.
     #[arg(long, value_name = "[WEIGHT:]REWARD", allow_hyphen_values = true, help_heading = OBJECTIVE)]
     pub(crate) reward: Vec<String>,

@@ -1,8 +1,8 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
-use super::{earlier_model, line, next_steps, places, staged};
+use super::{earlier_model, line, next_steps, places, scoring, staged};
 use crate::{
-    args::{ModelMarketArgs, TrackingArgs, TrainArgs},
+    args::{ModelMarketArgs, RewardArgs, TrackingArgs, TrainArgs},
     commands::{CliContext, progress},
     confirm, inputs, output, proof, result,
     tracking::{Tracker, job::track_during},
@@ -11,8 +11,9 @@ use matrixai_client::training::RentalOptions;
 use matrixai_client::{
     Client, Error, JobState, Result,
     format::short_id,
+    ids::IdKind,
     money::mai,
-    training::language::{LanguageFile, LanguageJob, Pretrained, output_directory},
+    training::language::{LanguageFile, LanguageJob, Pretrained, RewardScorer, output_directory},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -30,6 +31,8 @@ pub(crate) struct Submission<'a> {
     pub(crate) yes: bool,
     /// The output directory.
     pub(crate) out: Option<&'a Path>,
+    /// Present if the rewards may run on this computer, which those of a job file may not.
+    pub(crate) rewards: Option<&'a RewardArgs>,
     /// The destinations of the training's metrics.
     pub(crate) tracking: Option<&'a TrackingArgs>,
 }
@@ -44,7 +47,10 @@ impl Submission<'_> {
 
 /// Runs `matrixai train` on a cluster, which is the case without `--here`.
 pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
-    let TrainArgs { options, market, out, tracking, .. } = args;
+    let TrainArgs { options, market, out, rewards, tracking, .. } = args;
+    if let Some(job) = &rewards.attach {
+        return Box::pin(attach(context, job, &options.reward, out.as_deref(), &tracking)).await;
+    }
     let file = LanguageFile {
         name: market.name.clone(),
         public: market.public,
@@ -58,6 +64,7 @@ pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
         yes: market.yes,
         out: out.as_deref(),
         tracking: Some(&tracking),
+        rewards: Some(&rewards),
     };
     match market.stages {
         None => run(context, &file, submission).await,
@@ -92,7 +99,13 @@ pub(crate) async fn run(
     let (client, signer) = (context.client().await?, context.signer()?);
     let reader = inputs::reader().without_public_weights();
     let reader = if submission.plan_only { reader } else { reader.with_weights_for_trial() };
-    let job = tokio::task::block_in_place(|| file.prepare(&reader))?;
+    let reader = if submission.rewards.is_some() { reader.with_native_rewards() } else { reader };
+    let mut job = tokio::task::block_in_place(|| file.prepare(&reader))?;
+    let wait_s = submission.rewards.map_or(Ok(None), RewardArgs::wait_s)?;
+    let scorer = job.keep_rewards_here(&signer, wait_s, &file.order)?;
+    if scorer.is_some() && submission.detach {
+        return Err(Error::usage("the rewards run in this process, so remove --detach"));
+    }
     let plan = job.plan(&client, &signer, &file.order).await?;
     let summary = job.summary_with(&plan);
     if submission.plan_only {
@@ -139,7 +152,26 @@ pub(crate) async fn run(
     let tracker = submission.tracker(directory.as_deref())?;
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
-    follow_job(context, &client, &id, directory.as_deref(), Some(&job), tracker).await
+    let following = follow_job(context, &client, &id, directory.as_deref(), Some(&job), tracker);
+    Box::pin(scoring::alongside(scorer.as_ref(), (&client, &signer, &id), following)).await
+}
+
+/// Supplies the rewards of a job that an earlier command has submitted, and saves its result.
+async fn attach(
+    context: &CliContext,
+    job: &str,
+    rewards: &[String],
+    out: Option<&Path>,
+    tracking: &TrackingArgs,
+) -> Result<()> {
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
+    let (directory, reader) =
+        (output_directory(out, &job.name)?, inputs::reader().with_native_rewards());
+    let scorer = RewardScorer::of_job((&client, &signer), &job, rewards, &reader).await?;
+    let tracker = Tracker::open(tracking, Some(&directory))?;
+    let following = follow_job(context, &client, &job.id, Some(&directory), None, tracker);
+    scoring::alongside(Some(&scorer), (&client, &signer, &job.id), following).await
 }
 
 /// Runs a training whose adapter stays in this process: in stages, or on a listed model's host.
@@ -186,12 +218,16 @@ pub(crate) async fn follow_job(
         });
         return Ok(());
     };
-    output::note(&format!(
-        "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  \
-         matrixai proof make {} --job {short}   # once it is done",
-        directory.display()
-    ));
-    if client.job(id).await?.encryption().is_some() {
+    let submitted = client.job(id).await;
+    let scoring_note = submitted.as_ref().ok().and_then(|job| scoring::note(job, directory));
+    output::note(&scoring_note.unwrap_or_else(|| {
+        format!(
+            "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  \
+             matrixai proof make {} --job {short}   # once it is done",
+            directory.display()
+        )
+    }));
+    if submitted?.encryption().is_some() {
         crate::commands::storage::renew_in_background(client, context.signer()?, id);
     }
     let job = track_during(tracker, (client, id), progress::watch_progress(client, id)).await?;

@@ -10,7 +10,10 @@ use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     objective::ObjectiveExample,
     rounds::run::TrainingRun,
-    steps::{self, checkpoint, checkpoint::StepCheckpoint, share::Share},
+    steps::{
+        self, checkpoint, checkpoint::StepCheckpoint, recorded_rewards::append_to_excerpt,
+        share::Share,
+    },
     tokens::TokenDataset,
     transformer::{PlacedExample, Transformer},
 };
@@ -25,7 +28,8 @@ use matrixai_protocol::{
     ids::machine_id,
     sha256,
     steps::{
-        ShareOpening, StepRecord, contributions, digest_salt, record_hash, tallied_contributions,
+        ShareOpening, StepRecord, contributions, digest_salt, record_hash, segment_rewards,
+        tallied_contributions,
     },
 };
 use matrixai_referee::Input;
@@ -50,6 +54,8 @@ pub(crate) enum Forgery {
     /// The member never updates the adapter with which it computes its shares.
     OldAdapter,
     InflatedReward,
+    /// The member never asks the buyer, and claims rewards that nobody has signed.
+    UnsignedRewards,
 }
 
 pub(crate) struct FalseShares {
@@ -220,6 +226,8 @@ async fn follow(
         let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
         let evaluated =
             checkpoint::evaluate(&run, &mut model.fork(1), (&weights, &losses), &mut Unthrottled);
+        let (entries, waited_ms) = segment_rewards(run.language, records);
+        let (reading, _) = append_to_excerpt(evaluated.unwrap().unwrap(), (&entries, waited_ms));
         let tally = records.iter().map(StepRecord::tally).sum();
         let work = match run.language.options.objective.is_sft() {
             true => contributions(records, |step, at| lengths(step)[at as usize].into()),
@@ -231,7 +239,7 @@ async fn follow(
             round,
             weights: sha256(&[&weights]).to_vec(),
             optimiser: sha256(&[&optimiser]).to_vec(),
-            reading: Some(evaluated.unwrap().unwrap().0.with_steps(tally).into()),
+            reading: Some(reading.with_steps(tally).into()),
             record: record_hash(records).to_vec(),
             contributions: work.iter().map(Into::into).collect(),
             endorses: true,
@@ -278,6 +286,7 @@ async fn follow(
                     examples.iter().for_each(|at| add(&mut sums, used, batch.placed(*at), forgery));
                     let data = codec.encode(sums.sums()).0;
                     let (mut share, _) = sums.record(machine, codec.hash(sums.sums()));
+                    share.rewards = vec![2; examples.len() * run.language.reward_entry_bytes()];
                     share.examples = examples;
                     share.tally.score_e6 += i64::from(forgery == Forgery::InflatedReward) * 100_000;
                     send(Sent::Block(v1::GradientBlock { step, generation, index: 0, data }))?;
@@ -303,7 +312,7 @@ async fn follow(
                     announce(step + 1)?;
                 }
             }
-            Received::Restore(_) => {}
+            Received::Restore(_) | Received::Rewards(_) => {}
         }
     }
 }

@@ -81,8 +81,9 @@ impl TaskFile {
     /// Names the line or row that is malformed.
     pub fn of_part(content: &DataContent, rewards: &Rewards, layout: &DataLayout) -> Result<Self> {
         let rules = || rewards.list().iter().map(|reward| &reward.rule);
-        let has_programs =
-            rules().any(|rule| matches!(rule, RewardRule::Module(_) | RewardRule::Command(_)));
+        let has_programs = rules().any(|rule| {
+            matches!(rule, RewardRule::Module(_) | RewardRule::Command(_) | RewardRule::Function(_))
+        });
         let compares = rules().any(|rule| !rule.suits(&[]));
         let compares_numbers =
             rules().any(|rule| !rule.suits(&[]) && !matches!(rule, RewardRule::Exact));

@@ -9,7 +9,8 @@ mod tests;
 
 pub use matrixai_rewards::{Interrupted, Scores};
 pub use model::{
-    Completion, ObjectiveEvaluation, ObjectiveExample, ObjectiveModel, ObjectiveOutcome, TreePass,
+    BuyerRewardSource, Completion, ObjectiveEvaluation, ObjectiveExample, ObjectiveModel,
+    ObjectiveOutcome, TreePass, buyer_scores,
 };
 
 use matrixai_protocol::language::{LanguageSpec, Objective, ObjectiveTally, REWARD_MAX};
@@ -59,7 +60,10 @@ pub fn evaluate<M: ObjectiveModel>(
     // A failure must not pass for a better reward than a negative one.
     outcomes.retain(|outcome| outcome.tally.failures == 0 || outcome.loss.is_nan());
     let total = outcomes.iter().fold(0.0, |total, outcome| total + outcome.loss);
-    let loss = if outcomes.is_empty() {
+    let loss = if examples.is_empty() {
+        // A job that evaluates no examples reports the reward 0 for its first checkpoint.
+        f64::from(REWARD_MAX)
+    } else if outcomes.is_empty() {
         2.0 * f64::from(REWARD_MAX)
     } else {
         total / outcomes.len() as f64

@@ -5,6 +5,7 @@
 
 pub mod checkpoint;
 pub mod pipeline;
+pub mod recorded_rewards;
 pub mod share;
 #[cfg(test)]
 mod tests;

@@ -94,6 +94,10 @@ pub(crate) fn curves(
         };
         (curves.reward, curves.validation_reward) =
             (rewards(&curves.loss), rewards(&curves.validation_loss));
+        if training_run.language.options.buyer_rewards.is_some() && !curves.reward.is_empty() {
+            // The rewards come from the steps, so checkpoint 0 has none.
+            curves.reward.remove(0);
+        }
     }
     curves
 }

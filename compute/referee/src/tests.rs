@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod answers;
+mod buyer;
 mod large;
 mod models;
 mod objectives;

@@ -25,7 +25,8 @@ fn verdicts(
     let mut verdicts = Vec::new();
     for (answer, reply) in pairs {
         let answers = [answer.as_str()];
-        let completions = [CompletionText { text: reply.clone(), tokens: 1, finished: true }];
+        let completions =
+            [CompletionText { text: reply.clone(), ids: Vec::new(), tokens: 1, finished: true }];
         let group = ScoredGroup {
             example: "{}",
             answers: &answers,

@@ -11,6 +11,8 @@ pub const MAGNITUDE_E6_MAX: i64 = REWARD_MAX as i64 * ONE_E6;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompletionText {
     pub text: String,
+    /// The ids of all tokens, which only Python functions get.
+    pub ids: Vec<u32>,
     /// The number of tokens, without the one that ends the completion.
     pub tokens: u32,
     /// Whether the model has ended the completion within the limit.

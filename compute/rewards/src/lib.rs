@@ -1,5 +1,5 @@
-//! The rewards of reinforcement learning (protocol.md §2.13). Apart from native commands, which only a
-//! training on the buyer's computer may have, each is a pure function of an example and its
+//! The rewards of reinforcement learning (protocol.md §2.13). Apart from native commands and Python
+//! functions, which run only on the buyer's computer, each is a pure function of an example and its
 //! completions, so every machine gives the same rewards and fails in the same way.
 #![forbid(unsafe_code)]
 
@@ -29,8 +29,8 @@ pub const REWARDS_MAX: usize = 16;
 const REASONING_START: &str = "<think>";
 const REASONING_END: &str = "</think>";
 
-/// A function that runs a native command with a standard input. It returns the standard output, or the
-/// reason for a failure.
+/// A function that runs a native command with a standard input, or calls the Python function of that
+/// name. It returns the output, or the reason for a failure.
 pub type CommandRunner = Arc<dyn Fn(&str, &[u8]) -> Result<Vec<u8>, String> + Send + Sync>;
 
 /// A way to score completions. The order of the variants is part of the format of data sets.
@@ -56,6 +56,10 @@ pub enum RewardRule {
     /// 1 if the number that the reply gives as its answer equals that of one of the answers. Only
     /// workers with the feature `marked_answers` can decode this variant.
     Number,
+    /// A Python function, named by a text that changes with its code.
+    Function(String),
+    /// The placeholder in the dataset of a job whose buyer applies the rewards. It always fails.
+    Buyer,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +98,8 @@ enum Compiled {
     Length(u32),
     Module(Module),
     Command(String, CommandRunner),
+    Function(String, CommandRunner),
+    Buyer,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,6 +128,13 @@ impl Rewards {
         Ok(Self { compiled: list.iter().enumerate().map(compile).collect::<Result<_, _>>()?, list })
     }
 
+    /// Returns the placeholder for rewards that the buyer applies, which reveals nothing about them.
+    #[must_use]
+    pub fn of_buyer() -> Self {
+        let list = vec![WeightedReward { weight_e6: ONE_E6, rule: RewardRule::Buyer }];
+        Self { list, compiled: vec![Compiled::Buyer] }
+    }
+
     /// Reads the result of [`Rewards::to_bytes`], which may be untrusted.
     ///
     /// # Errors
@@ -148,6 +161,12 @@ impl Rewards {
     #[must_use]
     pub fn needs_marked_answers(&self) -> bool {
         self.list.iter().any(|reward| reward.rule == RewardRule::Number)
+    }
+
+    /// Returns whether a reward is a native command or a Python function.
+    #[must_use]
+    pub fn is_native(&self) -> bool {
+        self.compiled.iter().any(|of| matches!(of, Compiled::Command(..) | Compiled::Function(..)))
     }
 
     /// Applies the rewards in order, until one fails. `proceed` is called every few milliseconds of a
@@ -225,6 +244,11 @@ impl WeightedReward {
                 let runner = runner.ok_or("other machines cannot verify a native command")?;
                 Compiled::Command(command.clone(), Arc::clone(runner))
             }
+            RewardRule::Function(name) => {
+                let runner = runner.ok_or("other machines cannot call a Python function")?;
+                Compiled::Function(name.clone(), Arc::clone(runner))
+            }
+            RewardRule::Buyer => Compiled::Buyer,
         })
     }
 }
@@ -272,6 +296,9 @@ impl Compiled {
                 .and_then(|output| program::rewards_e6(&output, group.completions.len())),
             Self::Command(command, runner) => runner(command, &program::input(group))
                 .and_then(|output| program::rewards_e6(&output, group.completions.len())),
+            Self::Function(name, runner) => runner(name, &program::function_input(group))
+                .and_then(|output| program::rewards_e6(&output, group.completions.len())),
+            Self::Buyer => Err("only the job's buyer can apply it".to_owned()),
         })
     }
 }

@@ -21,6 +21,15 @@ pub(crate) fn input(group: &ScoredGroup<'_>) -> Vec<u8> {
         .into_bytes()
 }
 
+/// Returns the request to a Python function's process, which is one line of JSON.
+pub(crate) fn function_input(group: &ScoredGroup<'_>) -> Vec<u8> {
+    let all = || group.completions.iter();
+    let texts: Value = all().map(|of| of.text.as_str()).collect();
+    let ids: Value = all().map(|of| of.ids.as_slice()).collect();
+    let example = group.example;
+    format!("{{\"completions\":{texts},\"ids\":{ids},\"example\":{example}}}\n").into_bytes()
+}
+
 /// Runs a module with the fuel that earlier ones have left, and returns its standard output.
 pub(crate) fn run(
     module: &Module,

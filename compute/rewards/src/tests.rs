@@ -12,6 +12,7 @@ fn scores(list: &[(i64, RewardRule)], answer: &str, texts: &[&str]) -> Result<Sc
     let list = list.iter().cloned().map(|(weight_e6, rule)| WeightedReward { weight_e6, rule });
     let rewards = Rewards::parse(&Rewards::new(list.collect(), None)?.to_bytes())?;
     let completion = |text: &&str| CompletionText {
+        ids: Vec::new(),
         text: (*text).to_owned(),
         tokens: text.split_whitespace().count() as u32,
         finished: !text.ends_with('…'),

@@ -12,10 +12,13 @@ use futures::{StreamExt as _, stream::BoxStream};
 use matrixai_gradients::dealing::{Deal, ReadyReport};
 use matrixai_proto::v1::{
     AggregatorMessage, Attach, Attached, CompletedStep, ExampleDeal, ExampleStarted, GradientBlock,
-    MemberMessage, RestoreSteps, ShareEnd, StepReady, StepSignature, TrainingSample,
+    GroupRewards, MemberMessage, RestoreSteps, ShareEnd, StepReady, StepSignature, TrainingSample,
     aggregator_message::Kind as Outgoing, member_message::Kind as Incoming,
 };
-use matrixai_protocol::steps::{ShareRecord, StepRecord};
+use matrixai_protocol::{
+    language::SampledGroup,
+    steps::{ShareRecord, StepRecord},
+};
 use matrixai_state::ids::MachineId;
 use std::{convert::Infallible, sync::Arc};
 use tokio::sync::{mpsc, watch};
@@ -44,6 +47,8 @@ pub(super) struct Control {
     pub(super) deal: Option<Deal>,
     /// The first step that the member is asked to restore.
     pub(super) restore: Option<u32>,
+    /// The answer to the member's newest group.
+    pub(super) rewards: Option<GroupRewards>,
     /// The status with which the stream ends.
     pub(super) end: Option<Status>,
 }
@@ -61,6 +66,8 @@ pub(super) enum Report {
         sum: CodedGradient,
         samples: Vec<TrainingSample>,
     },
+    /// The member waits for the buyer's rewards. The job's task validates the group.
+    Sampled(SampledGroup),
     /// This many bytes of a restored total have arrived.
     Restoring(usize),
     Restored(SummedStep),
@@ -162,7 +169,7 @@ impl Connection {
     /// Sends the totals from step `position` on, and the deals of the step after the newest total.
     async fn write(mut self, mut position: u32, outbound: &Outbound) -> Result<Infallible, Status> {
         send(outbound, Outgoing::Attached(Attached { diverged: false })).await?;
-        let (mut sent_deal, mut sent_restore) = (None, None);
+        let (mut sent_deal, mut sent_restore, mut sent_rewards) = (None, None, None);
         loop {
             let control = self.control.borrow_and_update().clone();
             let (first, next) = {
@@ -182,6 +189,10 @@ impl Connection {
             if let Some(first) = control.restore.filter(|_| control.restore != sent_restore) {
                 send(outbound, Outgoing::Restore(RestoreSteps { first })).await?;
                 sent_restore = control.restore;
+            }
+            if let Some(rewards) = control.rewards.filter(|of| sent_rewards.as_ref() != Some(of)) {
+                send(outbound, Outgoing::Rewards(rewards.clone())).await?;
+                sent_rewards = Some(rewards);
             }
             let is_new = |deal: &Deal| deal.step == position && sent_deal.as_ref() != Some(deal);
             if let Some(deal) = control.deal.filter(is_new) {
@@ -242,6 +253,7 @@ impl Reader {
                 Some(Incoming::Block(block)) => self.add_block(block).await?,
                 Some(Incoming::ShareEnd(end)) => self.finish_share(end)?,
                 Some(Incoming::Restored(record)) => self.begin_restored(record).map(|()| None)?,
+                Some(Incoming::Sampled(group)) => Some(Report::Sampled(group.into())),
                 Some(Incoming::Attach(_)) => {
                     return Err(Status::invalid_argument("a stream has only one Attach message"));
                 }

@@ -9,13 +9,14 @@ use super::{
     gradient::{CodedGradient, GradientContext, coded_bytes},
     progress::{ProgressLog, StepFigures},
     retained::{RetainedSteps, SummedStep},
+    rewards::RewardRelay,
     storage::SpillFile,
 };
 use futures::future::{BoxFuture, OptionFuture};
 use matrixai_gradients::dealing::{BatchProfile, Dealer};
 use matrixai_proto::{
     envelope::Signer,
-    v1::{Attach, StepSignature, TrainingProgress},
+    v1::{self, Attach, GroupRewards, StepSignature, TrainingProgress},
 };
 use matrixai_protocol::{
     Hash,
@@ -45,11 +46,15 @@ const RESTORE_BYTES_PER_MS: f64 = 125.0;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of reports that wait for the task. Further streams are not read meanwhile.
 const REPORTS_MAX: usize = 256;
+/// The maximum number of the buyer's calls that wait for a group. Further ones get none.
+const POLLS_MAX: usize = 8;
 
 /// A request to a job's task.
 pub(super) enum Request {
     Attach(Box<Attachment>),
     Progress(oneshot::Sender<TrainingProgress>),
+    /// The buyer's rewards for its previous group, and the channel for its next one.
+    Rewards(Option<GroupRewards>, oneshot::Sender<v1::SampledGroup>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -97,6 +102,9 @@ struct Epoch {
     /// The summation of the current step, which yields `None` if it fails.
     summing: Option<BoxFuture<'static, Option<SummedStep>>>,
     progress: ProgressLog,
+    rewards: RewardRelay,
+    /// The buyer's calls that wait for a group.
+    polls: Vec<oneshot::Sender<v1::SampledGroup>>,
 }
 
 /// Aggregates a job until its view becomes `None`.
@@ -127,6 +135,7 @@ pub(super) async fn run(
                     Request::Attach(attachment) => epoch.attach(*attachment),
                     // The caller may have given up.
                     Request::Progress(reply) => drop(reply.send(epoch.report_progress())),
+                    Request::Rewards(rewards, reply) => epoch.exchange_rewards(rewards, reply),
                 },
                 Some((link, report)) = reports.recv() => epoch.receive(link, report),
                 _ = ticks.tick() => {}
@@ -179,6 +188,8 @@ impl Epoch {
             began_ms: None,
             summing: None,
             progress: ProgressLog::default(),
+            rewards: RewardRelay::new(id, job.spec.language()),
+            polls: Vec::new(),
             job,
             context,
         };
@@ -198,7 +209,39 @@ impl Epoch {
     /// Returns the first step that may not be computed until the ledger verifies more.
     fn limit(&self) -> u32 {
         let (spec, verified) = (&self.job.spec, self.job.verified);
-        spec.steps_before(verified.saturating_add(UNVERIFIED_SEGMENTS_MAX)).min(spec.steps())
+        let unverified = spec.steps_before(verified.saturating_add(UNVERIFIED_SEGMENTS_MAX));
+        unverified.min(spec.steps()).min(self.rewards.limit())
+    }
+
+    /// Returns the relay of the buyer's rewards, with its clock up to date.
+    fn rewards(&mut self) -> &mut RewardRelay {
+        self.rewards.tick(self.now_ms() as u64);
+        &mut self.rewards
+    }
+
+    fn exchange_rewards(
+        &mut self,
+        rewards: Option<GroupRewards>,
+        reply: oneshot::Sender<v1::SampledGroup>,
+    ) {
+        if let Some(rewards) = rewards {
+            self.rewards().deliver(rewards);
+        }
+        self.polls.retain(|poll| !poll.is_closed());
+        self.polls.extend((self.polls.len() < POLLS_MAX).then_some(reply));
+    }
+
+    /// Sends the members their rewards, and the buyer its next group.
+    fn relay_rewards(&mut self) {
+        for (machine, rewards) in self.rewards().take_answers() {
+            if let Some(link) = self.links.get(&machine) {
+                link.control.send_modify(|control| control.rewards = Some(rewards));
+            }
+        }
+        if let Some(group) = self.rewards.next_group() {
+            // The caller may have given up.
+            self.polls.drain(..).for_each(|poll| drop(poll.send(group.clone().into())));
+        }
     }
 
     /// Whether the job's objective is DPO or GRPO.
@@ -274,6 +317,7 @@ impl Epoch {
         let Some(link) = self.links.remove(&machine) else { return };
         link.control.send_modify(|control| control.end = Some(status));
         self.dealer.disconnect(machine.0);
+        self.rewards().withdraw(machine);
         if matches!(self.phase, Phase::Restoring { source, .. } if source == machine) {
             self.phase = Phase::Gathering { until_ms: Some(0.0) };
         }
@@ -299,9 +343,28 @@ impl Epoch {
                         machine,
                         Status::invalid_argument("the share's tally does not suit the job"),
                     );
+                } else if !self.rewards.admits(&record) {
+                    self.close(
+                        machine,
+                        Status::invalid_argument("the share lacks the buyer's rewards"),
+                    );
                 } else if self.dealer.offer(machine.0, generation, &record.examples, now_ms) {
                     self.progress.record_samples(samples);
                     self.accept(record, sum, link);
+                }
+            }
+            // Other members may have completed the step meanwhile.
+            Report::Sampled(group) if group.step != self.step() || self.summing.is_some() => {}
+            Report::Sampled(group) => {
+                let StepJob { spec, members, .. } = &self.job;
+                let is_possible = group.position < spec.batch
+                    && spec.language().is_some_and(|language| group.suits(language))
+                    && members.iter().any(|member| member.machine == machine && member.computes);
+                if !(is_possible && self.rewards().request(machine, group)) {
+                    self.close(
+                        machine,
+                        Status::invalid_argument("the group does not suit the step"),
+                    );
                 }
             }
             // Only the member that is being asked for steps can send these two reports.
@@ -350,6 +413,7 @@ impl Epoch {
             Phase::Gathering { until_ms: None } | Phase::Training => {}
         }
         if self.phase == Phase::Training {
+            self.relay_rewards();
             self.dealer.set_limit(self.limit());
             for deal in self.dealer.poll(now_ms) {
                 self.began_ms.get_or_insert(now_ms);
@@ -401,13 +465,13 @@ impl Epoch {
         }
         let (shares, (sums, senders)): (Vec<_>, (Vec<_>, Vec<_>)) =
             mem::take(&mut self.shares).into_iter().unzip();
-        let (job, step) = (self.id, self.step());
+        let (job, step, waited_ms) = (self.id, self.step(), self.rewards().waited_ms());
         let (context, spill) = (Arc::clone(&self.context), Arc::clone(&self.spill));
         self.summing = Some(Box::pin(async move {
             if context.is_encrypted {
                 // The hashes of the shares determine their total, whose own hash only the members know.
                 return Some(SummedStep {
-                    record: StepRecord { step, shares, total: Hash::default() },
+                    record: StepRecord { step, shares, total: Hash::default(), waited_ms },
                     total: sums.concat(),
                     signature: None,
                     senders,
@@ -415,7 +479,7 @@ impl Epoch {
             }
             match context.sum(&sums, &spill).await {
                 Ok((total, hash)) => Some(SummedStep {
-                    record: StepRecord { step, shares, total: hash },
+                    record: StepRecord { step, shares, total: hash, waited_ms },
                     total,
                     signature: None,
                     senders: Vec::new(),
@@ -461,6 +525,8 @@ impl Epoch {
         let (total_bytes, tally) =
             (coded_bytes(&summed.total), self.has_tallies().then(|| summed.record.tally()));
         self.progress.record_step(StepFigures { loss, tally, total_bytes, ..self.figures });
+        let ends_segment = (step + 1).is_multiple_of(self.job.spec.steps_per_round);
+        self.rewards().complete(&summed.record, ends_segment);
         self.steps.send_modify(|steps| steps.push(summed));
         let previous = step.checked_sub(1).and_then(|step| self.steps.borrow().get(step));
         if let Some(previous) = previous {

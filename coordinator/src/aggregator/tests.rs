@@ -191,6 +191,7 @@ impl FakeMember {
         examples.sort_unstable();
         let (loss, sum) = (examples.len() as u64 * LOSS_UNITS, BlockCodec::default().hash(values));
         ShareRecord {
+            rewards: Vec::new(),
             machine: self.machine.0,
             examples,
             loss,
@@ -241,7 +242,7 @@ impl FakeMember {
     /// Returns the record of a step that this member computed alone.
     fn own_step(&self, step: u32) -> StepRecord {
         let share = self.record(&ALL, &gradient(step, &ALL));
-        StepRecord { step, total: share.sum, shares: vec![share] }
+        StepRecord { step, total: share.sum, shares: vec![share], waited_ms: 0 }
     }
 
     fn restore(&self, record: &StepRecord, total: &[i32]) {

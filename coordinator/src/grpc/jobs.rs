@@ -15,10 +15,10 @@ use crate::{
 use matrixai_proto::envelope::INFERENCE_ATTESTATION;
 use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::v1::{
-    Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListDisputesReply,
-    ListDisputesRequest, ListJobsReply, ListJobsRequest, ListReportsReply, ListReportsRequest,
-    LookAtTaskRequest, PlanArraysReply, PlanArraysRequest, TaskRecord, TrainingProgress,
-    jobs_client::JobsClient, jobs_server::Jobs,
+    Envelope, ExchangeRewardsReply, ExchangeRewardsRequest, ExplainArrayReply, ExplainArrayRequest,
+    GetJobRequest, Job, ListDisputesReply, ListDisputesRequest, ListJobsReply, ListJobsRequest,
+    ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply, PlanArraysRequest,
+    TaskRecord, TrainingProgress, jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
@@ -71,6 +71,13 @@ impl Jobs for JobsService {
         request: Request<GetJobRequest>,
     ) -> Result<Response<TrainingProgress>, Status> {
         gradients::progress(&self.shared, request).await.map(Response::new)
+    }
+
+    async fn exchange_rewards(
+        &self,
+        request: Request<ExchangeRewardsRequest>,
+    ) -> Result<Response<ExchangeRewardsReply>, Status> {
+        super::rewards::exchange(&self.shared, request).await.map(Response::new)
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {

@@ -173,6 +173,7 @@ fn with_adapter(language: &mut LanguageSpec) {
 fn training_options_are_stored_and_cannot_be_ignored() {
     let options = TrainingOptions {
         sharded: false,
+        buyer_rewards: None,
         precision: Precision::Int8,
         recompute: true,
         objective: Default::default(),

@@ -1,6 +1,7 @@
 //! Step-synchronous training with honest members: agreement, pay, delivery and early ends.
 #![allow(clippy::unwrap_used, unreachable_pub)]
 
+mod buyer_rewards;
 mod cheating;
 pub(crate) mod cluster;
 mod disputes;

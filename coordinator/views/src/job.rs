@@ -267,8 +267,15 @@ fn early_end(job: &v1::Job) -> Value {
 
 /// Returns the field that only DPO and GRPO have.
 fn objective(job: &v1::Job) -> Value {
-    ObjectiveProgress::of(job, None)
-        .map_or(Value::Null, |progress| json!({ "objective": progress.json() }))
+    let Some(progress) = ObjectiveProgress::of(job, None) else { return Value::Null };
+    let mut objective = progress.json();
+    let options = job.spec.as_ref().and_then(|spec| spec.language.as_ref()?.options.as_ref());
+    if let Some(terms) = options.and_then(|options| options.buyer_rewards.as_ref()) {
+        let tallies = job.rounds.iter().filter_map(|round| round.reading.as_ref()?.tallies);
+        objective["rewards_signed_by"] = json!(hex::encode(&terms.key));
+        objective["waited_ms"] = json!(tallies.map(|of| u64::from(of.waited_ms)).sum::<u64>());
+    }
+    json!({ "objective": objective })
 }
 
 /// Returns the ledger's state of a step-synchronous job.

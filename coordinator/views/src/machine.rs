@@ -31,6 +31,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "encryption": of.encryption,
             "marked_answers": of.marked_answers,
             "delegated_keys": of.delegated_keys,
+            "buyer_rewards": of.buyer_rewards,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

@@ -157,7 +157,9 @@ impl ObjectiveProgress {
 
     /// Returns the labels and texts of the first lines of a receipt.
     pub fn result_lines(&self) -> Vec<(&'static str, String)> {
-        let Some([first, last]) = self.before_and_after() else { return self.failure_lines() };
+        let Some([first, last]) = self.before_and_after() else {
+            return self.training_line().into_iter().chain(self.failure_lines()).collect();
+        };
         let (steps, set) =
             (self.scored().next_back().map_or(0, |(step, _)| step), self.evaluated_set());
         let plural = if steps == 1 { "" } else { "s" };
@@ -192,6 +194,19 @@ impl ObjectiveProgress {
             ));
         }
         lines
+    }
+
+    /// Describes the first and the latest steps of a training without evaluations.
+    fn training_line(&self) -> Option<(&'static str, String)> {
+        let mut scored = self
+            .steps
+            .iter()
+            .filter_map(|(step, of)| Some((*step, ObjectiveFigures::of(*of)?.score)));
+        let describe = |(step, score)| format!("{} up to step {step}", score_text(score));
+        let ends: Vec<String> =
+            scored.next().into_iter().chain(scored.next_back()).map(describe).collect();
+        (!ends.is_empty())
+            .then(|| ("Reward", format!("{}, on the training prompts", ends.join(" and "))))
     }
 
     fn failure_lines(&self) -> Vec<(&'static str, String)> {

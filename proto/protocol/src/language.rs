@@ -2,6 +2,7 @@
 //! and rounds that all training jobs have. Fractions are integers in units of 10⁻¹², because signed
 //! messages contain no floats and millionths are too coarse for AdamW's ε.
 
+mod buyer_rewards;
 mod decoder;
 mod features;
 mod memory;
@@ -9,6 +10,7 @@ mod objective;
 mod options;
 mod origin;
 
+pub use buyer_rewards::*;
 pub use decoder::*;
 pub use features::*;
 pub use memory::PAGE_TOKENS;
@@ -189,6 +191,7 @@ impl LanguageSpec {
         check("warmup_steps", schedule.warmup_steps, 0, schedule.steps)?;
         check("round_warmup_steps", schedule.round_warmup_steps, 0, schedule.steps)?;
         self.validate_objective()?;
+        self.validate_buyer_rewards()?;
         check("mean_tokens", self.mean_tokens, 1, self.sequence)?;
         check("watched", self.watched, 1, WATCHED_MAX)
     }

@@ -44,6 +44,10 @@ pub struct CheckpointTallies {
     pub steps: ObjectiveTally,
     /// The evaluated examples, which belong to the validation set if there is one.
     pub evaluated: ObjectiveTally,
+    /// The time for which the steps have waited for the buyer's rewards, in ms. The stored form of a
+    /// reading has it beside this struct.
+    #[serde(skip)]
+    pub waited_ms: u32,
 }
 
 /// The stored form of a reading.
@@ -61,6 +65,7 @@ enum StoredRest {
     Nothing,
     Diverged(u32),
     WithTallies(Option<u32>, CheckpointTallies),
+    WithWaiting(Option<u32>, CheckpointTallies, u32),
 }
 
 impl From<CheckpointReading> for StoredReading {
@@ -70,6 +75,9 @@ impl From<CheckpointReading> for StoredReading {
         let rest = match (diverged_at, tallies) {
             (None, None) => StoredRest::Nothing,
             (Some(steps), None) => StoredRest::Diverged(steps),
+            (_, Some(tallies)) if tallies.waited_ms > 0 => {
+                StoredRest::WithWaiting(diverged_at, tallies, tallies.waited_ms)
+            }
             (_, Some(tallies)) => StoredRest::WithTallies(diverged_at, tallies),
         };
         Self { excerpt, loss_e6, held_back_loss_e6, rest }
@@ -82,6 +90,9 @@ impl From<StoredReading> for CheckpointReading {
             StoredRest::Nothing => (None, None),
             StoredRest::Diverged(steps) => (Some(steps), None),
             StoredRest::WithTallies(diverged_at, tallies) => (diverged_at, Some(tallies)),
+            StoredRest::WithWaiting(diverged_at, tallies, waited_ms) => {
+                (diverged_at, Some(CheckpointTallies { waited_ms, ..tallies }))
+            }
         };
         Self { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies }
     }
@@ -94,6 +105,18 @@ impl CheckpointReading {
         Self { tallies: self.tallies.map(|of| CheckpointTallies { steps, ..of }), ..self }
     }
 
+    /// Adds the time for which those steps have waited for the buyer's rewards.
+    #[must_use]
+    pub fn with_waiting(self, waited_ms: u32) -> Self {
+        Self { tallies: self.tallies.map(|of| CheckpointTallies { waited_ms, ..of }), ..self }
+    }
+
+    /// Returns the time for which the steps before the checkpoint have waited for the buyer's rewards.
+    #[must_use]
+    pub fn waited_ms(&self) -> u32 {
+        self.tallies.map_or(0, |of| of.waited_ms)
+    }
+
     /// Returns the hash that replaces the outer momentum's hash in a leaf of the checkpoint chain,
     /// so that the leaf also commits to these measurements.
     #[must_use]
@@ -101,7 +124,10 @@ impl CheckpointReading {
         let values = [Some(self.loss_e6), self.held_back_loss_e6, self.diverged_at];
         let values = values.map(|value| value.map_or(u64::MAX, u64::from).to_le_bytes());
         let tallies = self.tallies.iter().flat_map(|of| [of.steps, of.evaluated]);
-        let tallies: Vec<u8> = tallies.flat_map(|tally| sha256(&[&tally.to_bytes()])).collect();
+        let mut tallies: Vec<u8> = tallies.flat_map(|tally| sha256(&[&tally.to_bytes()])).collect();
+        if self.waited_ms() > 0 {
+            tallies.extend(self.waited_ms().to_le_bytes());
+        }
         let values = values.as_flattened();
         sha256(&[b"MatrixAI/PoT/reading/v1", momentum, &self.excerpt, values, &tallies])
     }
@@ -183,10 +209,11 @@ mod tests {
             tallies: None,
         };
         let tally = ObjectiveTally { failures: 1, ..ObjectiveTally::default() };
-        let tallies = Some(CheckpointTallies { steps: tally, evaluated: tally });
+        let tallies = Some(CheckpointTallies { steps: tally, evaluated: tally, waited_ms: 0 });
         let tallied = CheckpointReading { tallies, ..reading };
         let without_steps = tallied.with_steps(ObjectiveTally::default());
         assert_ne!(without_steps.bound_to(&[0; 32]), tallied.bound_to(&[0; 32]));
+        assert_ne!(tallied.with_waiting(1).bound_to(&[0; 32]), tallied.bound_to(&[0; 32]));
         for other in [
             tallied,
             CheckpointReading { excerpt: [2; 32], ..reading },

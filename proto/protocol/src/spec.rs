@@ -233,6 +233,12 @@ impl TrainingSpec {
     fn validate_segments(&self, language: &LanguageSpec) -> Result<(), SpecError> {
         check("steps_per_round", self.steps_per_round, 1, SEGMENT_STEPS_MAX)?;
         check("rounds", self.rounds, 1, language.schedule.steps.div_ceil(self.steps_per_round))?;
+        if let Some(settings) =
+            language.options.buyer_rewards.and(language.options.objective.groups())
+        {
+            let completions = self.batch.saturating_mul(settings.group);
+            check("batch times group", completions, 0, crate::language::STEP_COMPLETIONS_MAX)?;
+        }
         let outer = (self.virtual_workers, self.outer_rate_e6, self.outer_momentum_e6);
         require(
             outer == (1, E6, 0)

@@ -10,7 +10,7 @@ mod record;
 
 pub use record::{
     Contribution, ShareOpening, ShareRecord, StepRecord, contributions, opening, record_hash, seal,
-    tallied_contributions, trace,
+    segment_rewards, tallied_contributions, trace,
 };
 
 use crate::{

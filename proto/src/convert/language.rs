@@ -4,9 +4,9 @@ use super::{BadMessage, bytes, optional};
 use crate::v1::{self, training_options::Objective as WireObjective};
 use matrixai_protocol::{
     language::{
-        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Experts, Family, GroupSettings,
-        HubModel, LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally, Precision, Projection,
-        RateDecay, RateSchedule, TrainingOptions,
+        AdamW, AttentionKind, BaseModel, BuyerRewards, Decoder, DecoderFeatures, Experts, Family,
+        GroupSettings, HubModel, LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally,
+        Precision, Projection, RateDecay, RateSchedule, TrainingOptions,
     },
     reading::{CheckpointReading, CheckpointTallies},
 };
@@ -96,13 +96,25 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
         )?;
         let (mut decoder, mut options) =
             (wire.decoder.unwrap_or_default(), TrainingOptions::default());
-        if let Some(v1::TrainingOptions { precision, recompute, objective, sharded }) = wire.options
+        if let Some(v1::TrainingOptions {
+            precision,
+            recompute,
+            objective,
+            sharded,
+            buyer_rewards,
+        }) = wire.options
         {
             let precision = named("precision", &Precision::ALL, Precision::as_str, &precision)?;
             let family = decoder.family.strip_suffix(OPTIONS_SUFFIX);
             decoder.family = family.ok_or(BadMessage::Unknown("family"))?.to_owned();
             let objective = objective.map_or(Objective::Sft, Into::into);
-            options = TrainingOptions { precision, recompute, objective, sharded };
+            let buyer_rewards = match buyer_rewards {
+                Some(v1::BuyerRewards { key, wait_s }) => {
+                    Some(BuyerRewards { key: bytes("key", &key)?, wait_s })
+                }
+                None => None,
+            };
+            options = TrainingOptions { precision, recompute, objective, sharded, buyer_rewards };
         }
         Ok(Self {
             decoder: decoder.try_into()?,
@@ -138,6 +150,8 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
             precision: spec.options.precision.as_str().to_owned(),
             recompute: spec.options.recompute,
             sharded: spec.options.sharded,
+            buyer_rewards: (spec.options.buyer_rewards)
+                .map(|BuyerRewards { key, wait_s }| v1::BuyerRewards { key: key.into(), wait_s }),
             objective: match spec.options.objective {
                 Objective::Sft => None,
                 Objective::Dpo { beta_e12 } => {
@@ -394,6 +408,7 @@ impl TryFrom<v1::CheckpointReading> for CheckpointReading {
         let tallies = tallies.map(|of| CheckpointTallies {
             steps: of.steps.unwrap_or_default().into(),
             evaluated: of.evaluated.unwrap_or_default().into(),
+            waited_ms: of.waited_ms,
         });
         Ok(Self {
             excerpt: bytes("excerpt", &excerpt)?,
@@ -412,6 +427,7 @@ impl From<CheckpointReading> for v1::CheckpointReading {
         let tallies = tallies.map(|of| v1::CheckpointTallies {
             steps: Some(of.steps.into()),
             evaluated: Some(of.evaluated.into()),
+            waited_ms: of.waited_ms,
         });
         Self { excerpt: excerpt.to_vec(), loss_e6, held_back_loss_e6, diverged_at, tallies }
     }

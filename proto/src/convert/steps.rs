@@ -4,6 +4,7 @@ use super::{BadMessage, bytes};
 use crate::v1;
 use matrixai_protocol::{
     Hash,
+    language::SampledGroup,
     steps::{Contribution, ShareOpening, ShareRecord, StepRecord},
 };
 
@@ -18,6 +19,7 @@ impl TryFrom<v1::StepShare> for ShareRecord {
             sum: bytes("sum", &wire.sum)?,
             seal: bytes("seal", &wire.seal)?,
             tally: wire.tally.unwrap_or_default().into(),
+            rewards: wire.rewards,
         })
     }
 }
@@ -31,6 +33,7 @@ impl From<&ShareRecord> for v1::StepShare {
             sum: share.sum.to_vec(),
             seal: share.seal.to_vec(),
             tally: (share.tally != Default::default()).then(|| share.tally.into()),
+            rewards: share.rewards.clone(),
         }
     }
 }
@@ -43,6 +46,7 @@ impl TryFrom<v1::CompletedStep> for StepRecord {
             step: wire.step,
             shares: wire.shares.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             total: bytes("total", &wire.total)?,
+            waited_ms: wire.waited_ms,
         })
     }
 }
@@ -54,6 +58,7 @@ impl From<&StepRecord> for v1::CompletedStep {
             shares: record.shares.iter().map(Into::into).collect(),
             total: record.total.to_vec(),
             signature: None,
+            waited_ms: record.waited_ms,
         }
     }
 }
@@ -105,5 +110,19 @@ impl From<&ShareOpening> for v1::OpenedShares {
             traces: hashes(&opening.traces),
             path: hashes(&opening.path),
         }
+    }
+}
+
+impl From<v1::SampledGroup> for SampledGroup {
+    fn from(v1::SampledGroup { step, position, example, completions }: v1::SampledGroup) -> Self {
+        let completions = completions.into_iter().map(|completion| completion.ids).collect();
+        Self { step, position, example, completions }
+    }
+}
+
+impl From<SampledGroup> for v1::SampledGroup {
+    fn from(SampledGroup { step, position, example, completions }: SampledGroup) -> Self {
+        let completions = completions.into_iter().map(|ids| v1::CompletionTokens { ids }).collect();
+        Self { step, position, example, completions }
     }
 }

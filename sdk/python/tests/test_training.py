@@ -54,7 +54,7 @@ def test_pairs_select_dpo(cluster: Cluster, model: Path, tmp_path: Path) -> None
         (PROMPTS, {"reward": "exact"}, "pass budget, own_machines"),
         (PROMPTS, {"here": True, "rewards": ["exact"]}, "no option 'rewards'"),
         (PROMPTS, {"here": True, "reward": "command:exit 3"}, "failed on every prompt"),
-        (PROMPTS, {"here": True, "reward": len}, "a name or a path"),
+        (PROMPTS, {"here": True, "reward": 3}, "a name, a path or a function"),
         (["sky"], {"here": True}, "row 1 must be a dictionary"),
         ([{"prompt": b"sky"}], {"here": True}, "row 1 cannot be written"),
         (itertools.repeat({"text": "x" * (64 << 20)}), {"here": True}, "more than 256 MiB"),

@@ -46,7 +46,13 @@ impl<'a> Plot<'a> {
             false => ("Reward", &curves.reward, &curves.validation_reward),
         };
         Self([
-            Panel { title, unit, rounds, values, validation },
+            Panel {
+                title,
+                unit,
+                rounds: &rounds[rounds.len().saturating_sub(values.len())..],
+                values,
+                validation,
+            },
             Panel {
                 title: "Step size",
                 unit,

@@ -184,6 +184,15 @@ impl Verification {
         if let Some(text) = matrixai_views::undisclosed_disputes_text(&job) {
             self.skip("disputes", text);
         }
+        let language = transcript.context.spec.language();
+        if let Some(terms) = language.and_then(|language| language.options.buyer_rewards) {
+            let text = format!(
+                "they are the word of the buyer's key {}, whose signatures the replays check; \
+                 nothing shows how they were computed",
+                hex::encode(terms.key)
+            );
+            self.skip("rewards", text);
+        }
         let unchecked = transcript.unchecked_segments();
         let has_verifiers = unchecked.is_empty() || unchecked.len() < transcript.replays.len();
         if job.in_house {

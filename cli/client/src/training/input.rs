@@ -98,8 +98,9 @@ impl InputReader {
         Self { downloads_for_trial: true, ..self }
     }
 
-    /// Lets a reward be a command, which then runs on this machine with the caller's rights. Such a job
-    /// cannot be submitted.
+    /// Lets a reward be a command or a Python function, which then runs on this machine with the caller's
+    /// rights. Such a job can be submitted only after
+    /// [`keep_rewards_here`](super::language::LanguageJob::keep_rewards_here).
     #[must_use]
     pub fn with_native_rewards(self) -> Self {
         Self { allows_native_rewards: true, ..self }

@@ -4,6 +4,7 @@
 //! and the machines and estimates the cost, and [`LanguageJob::submit`] starts the job.
 //! [`Pretrained`] opens a saved model for local use.
 
+mod buyer_rewards;
 mod choice;
 mod corpus;
 mod estimate;
@@ -24,6 +25,7 @@ mod rental;
 mod requirements;
 mod resumption;
 mod reward_command;
+mod reward_function;
 mod reward_syntax;
 mod reward_trial;
 mod rewards;
@@ -38,6 +40,7 @@ mod summary;
 mod tokenization;
 mod work;
 
+pub use buyer_rewards::{RewardScorer, ScoringEvent};
 pub use choice::PredictedTimes;
 pub use job_file::LanguageFile;
 pub use local_output::LocalOutput;

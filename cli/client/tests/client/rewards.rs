@@ -42,8 +42,10 @@ fn plan(cluster: &FakeCluster, reward: &str) -> Result<RentalPlan> {
         steps: Some(200),
         ..Default::default()
     };
-    let job = LanguageJob::prepare(&options, &InputReader::new(directory.path())).unwrap();
+    let reader = InputReader::new(directory.path()).with_native_rewards();
+    let mut job = LanguageJob::prepare(&options, &reader).unwrap();
     let rental = RentalOptions { machines: Some(2), ..Default::default() };
+    job.keep_rewards_here(&cluster.signer, None, &rental)?;
     cluster.run(job.plan(&cluster.client, &cluster.signer, &rental))
 }
 
@@ -96,4 +98,29 @@ fn a_reward_program_is_planned_with_the_fuel_of_its_trial_instead_of_its_limit()
     // With all of its fuel, the program would add 200 * 8 * 10^9 * 16 operations, or many minutes.
     assert!(program.expected_s <= 2 * built_in.expected_s + 1, "{program:?}");
     assert!(program.reserved <= 2 * built_in.reserved, "{program:?}");
+}
+
+#[test]
+fn rewards_on_the_buyers_computer_need_current_workers_and_a_rental_that_outlasts_the_wait() {
+    const COMMAND: &str = "command:echo 0 0 0 0";
+    let older =
+        || older().into_iter().map(|of| of.features(|features| features.buyer_rewards = false));
+    let planned = plan(&FakeCluster::with(older().chain(current())), COMMAND).unwrap();
+    let mut names: Vec<String> = planned.machines().into_iter().map(|(id, _)| name(id)).collect();
+    names.sort();
+    assert_eq!(names, ["cat-1", "dan-1"]);
+    // Both the shortest rental and the default time limit are ten minutes.
+    assert!(planned.order.duration_s >= 1_200, "{planned:?}");
+    assert_refused(
+        plan(&FakeCluster::with(older()), COMMAND),
+        "no_machines",
+        "rewards that run on your computer need workers of a version that supports them; none of the 2 \
+         offered machines qualifies: see `matrixai market list`, or train on this machine with --here",
+    );
+    assert_refused(
+        plan(&Market::new(Vec::from_iter(older())).rules_version(6).start(), COMMAND),
+        "refused",
+        "rewards that run on your computer need rules version 7, but the cluster runs version 6: train \
+         with --here, or ask the operator to upgrade the cluster",
+    );
 }

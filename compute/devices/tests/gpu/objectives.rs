@@ -62,6 +62,7 @@ fn both_objectives_in_every_kind_of_model() {
             example: tokens.example(index),
             index,
             seed: sha256(&[&[index as u8, step as u8]]),
+            buyer: None,
         };
         assert_agreement(&trial.name, |device| {
             let mut model = trial.trainer().on_device(device).unwrap();

@@ -1,8 +1,13 @@
 //! The operations of which DPO and GRPO consist, with their inputs and results.
 
 use crate::{tokens::Example, tree::TokenTree};
-use matrixai_protocol::{Hash, Sha256, language::ObjectiveTally};
+use matrixai_kernels::{Stopped, Throttle};
+use matrixai_protocol::{
+    Hash, Sha256,
+    language::{ObjectiveTally, RewardAnswer, SampledGroup},
+};
 use matrixai_rewards::Scores;
+use std::fmt;
 
 /// An example of DPO or GRPO.
 #[derive(Debug, Clone, Copy)]
@@ -12,6 +17,21 @@ pub struct ObjectiveExample<'a> {
     pub index: usize,
     /// The seed of the sampling and of the reward programs.
     pub seed: Hash,
+    /// The source of the buyer's rewards, with the example's step and its position in the batch.
+    pub buyer: Option<(&'a dyn BuyerRewardSource, [u32; 2])>,
+}
+
+/// A supplier of the rewards that a job's buyer has signed.
+pub trait BuyerRewardSource: fmt::Debug + Sync {
+    /// Returns the answer to a group, and blocks until there is one.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the wait, or if no valid answer is available.
+    fn answer(
+        &self,
+        group: SampledGroup,
+        throttle: &mut dyn Throttle,
+    ) -> Result<RewardAnswer, Stopped>;
 }
 
 /// The passes that a model makes over a tree.
@@ -81,6 +101,26 @@ pub struct ObjectiveEvaluation {
     /// The mean loss of the examples whose rewards have not failed, or the largest loss if there are none.
     pub loss: f64,
     pub tally: ObjectiveTally,
+}
+
+impl ObjectiveExample<'_> {
+    /// Returns the example's completions in the form in which the buyer scores them.
+    #[must_use]
+    pub fn group(&self, [step, position]: [u32; 2], completions: &[Completion]) -> SampledGroup {
+        let completions = completions.iter().map(|completion| completion.ids.clone()).collect();
+        SampledGroup { step, position, example: self.index as u32, completions }
+    }
+}
+
+/// Converts the buyer's answer to scores. The buyer's computer has used all the fuel.
+#[must_use]
+pub fn buyer_scores(answer: RewardAnswer) -> Scores {
+    let rewards_e6 = match answer {
+        RewardAnswer::Scored(rewards_e6) => Ok(rewards_e6),
+        RewardAnswer::Failed => Err("a reward has failed on the buyer's computer".to_owned()),
+        RewardAnswer::Unanswered => Err("the buyer's rewards did not arrive in time".to_owned()),
+    };
+    Scores { rewards_e6, fuel: 0 }
 }
 
 impl Completion {

@@ -135,9 +135,13 @@ pub fn objective_reading(
     CheckpointReading {
         excerpt,
         loss_e6: loss_e6.unwrap_or_else(|| loss_e6_of(loss)),
-        held_back_loss_e6: is_validation.then(|| loss_e6_of(loss)),
+        held_back_loss_e6: (is_validation && tally.examples > 0).then(|| loss_e6_of(loss)),
         diverged_at,
-        tallies: Some(CheckpointTallies { steps: ObjectiveTally::default(), evaluated: tally }),
+        tallies: Some(CheckpointTallies {
+            steps: ObjectiveTally::default(),
+            evaluated: tally,
+            waited_ms: 0,
+        }),
     }
 }
 

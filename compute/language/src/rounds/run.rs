@@ -3,7 +3,7 @@
 
 use super::{merkle::LEAF_VALUES, schedule};
 use crate::{
-    objective::ObjectiveExample,
+    objective::{BuyerRewardSource, ObjectiveExample},
     tokens::{Example, Shard, ShardSource, TokenDataset},
     transformer::{ExamplePlace, PlacedExample},
 };
@@ -36,6 +36,8 @@ pub struct TrainingRun<'a> {
     seed: Hash,
     /// The supplier of the shards that have not been attached to the dataset.
     source: Option<&'a dyn ShardSource>,
+    /// The supplier of the rewards, if the job's buyer signs them.
+    buyer: Option<&'a dyn BuyerRewardSource>,
 }
 
 /// Selects the examples of each step, and keeps the order of the epoch that it used last.
@@ -82,6 +84,7 @@ impl<'a> TrainingRun<'a> {
             tokens,
             seed,
             source: None,
+            buyer: None,
         }
     }
 
@@ -89,6 +92,12 @@ impl<'a> TrainingRun<'a> {
     #[must_use]
     pub const fn with_shard_source(self, source: &'a dyn ShardSource) -> Self {
         Self { source: Some(source), ..self }
+    }
+
+    /// Lets the run's examples get their rewards from a source, if the job's buyer supplies them.
+    #[must_use]
+    pub fn with_buyer_rewards(self, source: &'a dyn BuyerRewardSource) -> Self {
+        Self { buyer: self.language.options.buyer_rewards.map(|_| source), ..self }
     }
 
     /// Returns the positions of the shards from which any virtual worker takes examples in these steps.
@@ -163,8 +172,14 @@ impl<'a> TrainingRun<'a> {
 
     /// Returns the examples on which each checkpoint of DPO or GRPO is evaluated. They are the sample of
     /// the validation set, or of the training set if there is none.
+    ///
+    /// A job with the buyer's rewards evaluates no examples. Every member evaluates by itself, so a
+    /// buyer that signed different rewards for them could make honest members contradict each other.
     #[must_use]
     pub fn objective_eval_examples(&self) -> Vec<ObjectiveExample<'a>> {
+        if self.language.options.buyer_rewards.is_some() {
+            return Vec::new();
+        }
         let [training, validation] = self.eval_indices();
         let indices = if validation.is_empty() { training } else { validation };
         indices.into_iter().map(|index| self.evaluated_example(index)).collect()
@@ -175,7 +190,7 @@ impl<'a> TrainingRun<'a> {
     #[must_use]
     pub fn evaluated_example(&self, index: usize) -> ObjectiveExample<'a> {
         let seed = self.seed_of(b"evaluation", index as u64);
-        ObjectiveExample { example: self.tokens.example(index), index, seed }
+        ObjectiveExample { example: self.tokens.example(index), index, seed, buyer: None }
     }
 
     fn eval_indices(&self) -> [Vec<usize>; 2] {
@@ -326,7 +341,8 @@ impl<'a> ExampleBatch<'a> {
     pub fn objective_example(&self, position: u32) -> ObjectiveExample<'a> {
         let seed = self.training_run.seed_of(b"rollout", self.step << 32 | u64::from(position));
         let (example, index) = (self.examples[position as usize], self.indices[position as usize]);
-        ObjectiveExample { example, index: index as usize, seed }
+        let buyer = self.training_run.buyer.map(|source| (source, [self.step as u32, position]));
+        ObjectiveExample { example, index: index as usize, seed, buyer }
     }
 
     /// Returns the example at a position of a step-synchronous batch.

@@ -39,10 +39,11 @@ impl StepCheckpoint {
 /// Whether the training loss of every checkpoint but the first is taken from the steps before it.
 /// The steps have already computed their losses, so this halves the evaluation that every member
 /// repeats. A job without a validation set evaluates training examples instead, because it would
-/// otherwise have no loss of the checkpoint's own weights.
+/// otherwise have no loss of the checkpoint's own weights, unless its buyer supplies the rewards.
 #[must_use]
 pub fn uses_step_losses(training_run: &TrainingRun<'_>) -> bool {
     training_run.tokens.validation_len() > 0
+        || training_run.language.options.buyer_rewards.is_some()
 }
 
 /// Evaluates the weights that a segment has produced, and returns the reading and its excerpt.

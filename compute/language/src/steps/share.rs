@@ -104,14 +104,23 @@ impl Share {
         self.examples.values().map(|outcome| outcome.loss).sum()
     }
 
-    /// Returns the share's public record and its secret trace. `sum` is the hash of the sums.
+    /// Returns the share's public record and its secret trace. `sum` is the hash of the sums. The
+    /// caller adds any rewards that the buyer has signed.
     #[must_use]
     pub fn record(&self, machine: [u8; 20], sum: Hash) -> (ShareRecord, Hash) {
         let trace = trace(&self.salt, self.examples.values().map(|outcome| &outcome.digest));
         let examples = self.examples.keys().copied().collect();
         let tally = self.examples.values().map(|outcome| outcome.tally).sum();
         (
-            ShareRecord { machine, examples, loss: self.loss(), sum, seal: seal(&trace), tally },
+            ShareRecord {
+                machine,
+                examples,
+                loss: self.loss(),
+                sum,
+                seal: seal(&trace),
+                tally,
+                rewards: Vec::new(),
+            },
             trace,
         )
     }

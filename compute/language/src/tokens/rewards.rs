@@ -126,13 +126,20 @@ impl RewardData {
     }
 
     /// Returns the number of records.
-    pub(super) const fn records(&self) -> usize {
+    #[must_use]
+    pub const fn records(&self) -> usize {
         self.records.ends.len()
     }
 
     #[must_use]
     pub const fn rewards(&self) -> &Rewards {
         &self.rewards
+    }
+
+    /// Returns a copy with other rewards.
+    #[must_use]
+    pub fn with_rewards(&self, rewards: Rewards) -> Self {
+        Self { rewards, ..self.clone() }
     }
 
     /// Returns the tokens that end a completion.
@@ -161,11 +168,12 @@ impl RewardData {
     #[must_use]
     pub fn text(&self, ids: &[u32]) -> CompletionText {
         let finished = ids.last().is_some_and(|id| self.stop_ids.contains(id));
-        let ids = &ids[..ids.len() - usize::from(finished)];
+        let (all, ids) = (ids.to_vec(), &ids[..ids.len() - usize::from(finished)]);
         let bytes: Vec<u8> =
             ids.iter().flat_map(|id| self.token_texts.get(*id as usize)).copied().collect();
         CompletionText {
             text: String::from_utf8_lossy(&bytes).trim_start_matches(' ').to_owned(),
+            ids: all,
             tokens: ids.len() as u32,
             finished,
         }

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     objective::{
         self, Completion, ObjectiveEvaluation, ObjectiveExample, ObjectiveModel, ObjectiveOutcome,
-        Scores, TreePass,
+        Scores, TreePass, buyer_scores,
     },
     tokens::{RewardData, TokenDataset},
     tree::TokenTree,
@@ -154,13 +154,16 @@ impl ObjectiveModel for Trainer<'_> {
         let (data, state) =
             (self.reward_data.expect("the dataset was checked"), self.model.objective());
         let texts: Vec<CompletionText> = completions.iter().map(|of| data.text(&of.ids)).collect();
-        let proceed = &mut || self.throttle.tick().is_ok();
-        let scores =
+        let scores = if let Some((source, place)) = prompt.buyer {
+            buyer_scores(source.answer(prompt.group(place, completions), self.throttle)?)
+        } else {
+            let proceed = &mut || self.throttle.tick().is_ok();
             match data.score((prompt.index, prompt.seed), &texts, state.settings(), proceed) {
                 Ok(scores) => scores,
                 Err(Interrupted::Cancelled) => return Err(Stopped),
                 Err(failure) => return Err(state.fail(DeviceError::Host(failure.to_string()))),
-            };
+            }
+        };
         let reward_e6 =
             |index: usize| scores.rewards_e6.as_ref().ok().map(|rewards| rewards[index]);
         let mut shown = Vec::from_iter(0..texts.len());

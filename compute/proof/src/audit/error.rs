@@ -40,4 +40,8 @@ pub enum ProofError {
     Weights(u32),
     #[error("a recomputation gives a different optimiser state than checkpoint {0} records")]
     Optimiser(u32),
+    #[error(
+        "the rewards of segment {0} are not signed by the buyer for the recomputed completions"
+    )]
+    Rewards(u32),
 }

@@ -16,7 +16,10 @@ use matrixai_language::{
         run::TrainingRun,
         segment,
     },
-    steps::checkpoint::uses_step_losses,
+    steps::{
+        checkpoint::uses_step_losses,
+        recorded_rewards::{append_to_excerpt, split_excerpt},
+    },
     tokens::TokenDataset,
     transformer::Transformer,
 };
@@ -155,7 +158,10 @@ impl<'a> LanguageAuditor<'a> {
             (loss_e6, diverged_at),
             &mut Unthrottled,
         );
-        let recomputed = recomputed.map_err(|Stopped| failure_of(&self.model))?.0;
+        let recomputed = recomputed.map_err(|Stopped| failure_of(&self.model))?;
+        let entries = self.transcript.read_rewards(round, self.evidence)?;
+        let waited_ms = self.transcript.readings[round as usize].waited_ms();
+        let (recomputed, _) = append_to_excerpt(recomputed, (&entries, waited_ms));
         // The same holds for the tally of the steps.
         let steps = self.transcript.readings[round as usize].tallies.filter(|_| round > 0);
         self.transcript.check_reading(
@@ -167,6 +173,7 @@ impl<'a> LanguageAuditor<'a> {
     fn step_replayer(&mut self) -> StepReplayer<'_> {
         StepReplayer {
             transcript: self.transcript,
+            evidence: self.evidence,
             training_run: TrainingRun::new(&self.transcript.context, &self.tokens),
             model: &mut self.model,
             first: self.first.as_slice(),
@@ -231,7 +238,8 @@ impl ProofAuditor for LanguageAuditor<'_> {
                 &mut Unthrottled,
             )
             .expect(UNTHROTTLED);
-            if sha256(&[&recomputed]) == readings[round as usize].excerpt {
+            let entries = self.transcript.read_rewards(round, self.evidence)?;
+            if sha256(&[&recomputed, &entries]) == readings[round as usize].excerpt {
                 Ok(())
             } else {
                 Err(ProofError::Excerpt(round))
@@ -246,8 +254,7 @@ impl ProofAuditor for LanguageAuditor<'_> {
 
     fn replay_steps(&mut self, round: u32) -> Result<(), ProofError> {
         self.attach_shards(round..round + 1)?;
-        let evidence = self.evidence;
-        self.step_replayer().replay(round, evidence)
+        self.step_replayer().replay(round)
     }
 
     fn recompute(&mut self) -> Result<(), ProofError> {
@@ -322,10 +329,12 @@ fn excerpts(
     evidence: &EvidenceReader<'_>,
     training_run: &TrainingRun<'_>,
 ) -> Result<Vec<(CheckpointReading, Excerpt)>, ProofError> {
-    let parsed = transcript.excerpts().zip(&transcript.readings).map(|(evidence_file, reading)| {
+    let files = (0..).zip(transcript.excerpts()).zip(&transcript.readings);
+    let parsed = files.map(|((round, evidence_file), reading)| {
+        let bytes = evidence_file.read(evidence)?;
         Ok((
             *reading,
-            Excerpt::parse(training_run, &evidence_file.read(evidence)?)
+            Excerpt::parse(training_run, split_excerpt(training_run.spec, round, &bytes).0)
                 .map_err(|error| evidence_file.unusable(error))?,
         ))
     });

@@ -14,6 +14,7 @@ use matrixai_language::{
     steps::{
         LocalTrainer,
         checkpoint::{StepCheckpoint, evaluate, evaluate_after_divergence},
+        recorded_rewards::{RecordedRewards, append_to_excerpt},
     },
     transformer::Transformer,
 };
@@ -27,6 +28,7 @@ pub(super) fn failure_of(model: &Transformer) -> ProofError {
 /// Recomputes segments, and compares their checkpoints with a transcript.
 pub(super) struct StepReplayer<'a> {
     pub(super) transcript: &'a Transcript,
+    pub(super) evidence: &'a EvidenceReader<'a>,
     pub(super) training_run: TrainingRun<'a>,
     pub(super) model: &'a mut Transformer,
     /// The initial trainable parameters that the spec determines.
@@ -36,11 +38,8 @@ pub(super) struct StepReplayer<'a> {
 impl StepReplayer<'_> {
     /// Replays one segment. The first starts from the state that the spec determines, and any other
     /// from the evidence.
-    pub(super) fn replay(
-        &mut self,
-        round: u32,
-        evidence: &EvidenceReader<'_>,
-    ) -> Result<(), ProofError> {
+    pub(super) fn replay(&mut self, round: u32) -> Result<(), ProofError> {
+        let evidence = self.evidence;
         let start = match round {
             0 => self.initial()?,
             _ => StepCheckpoint {
@@ -72,27 +71,34 @@ impl StepReplayer<'_> {
         start
             .restore(self.model)
             .map_err(|error| self.transcript.optimiser(round).unusable(error))?;
-        let mut trainer = LocalTrainer::new(training_run);
+        let entries = self.transcript.read_rewards(next, self.evidence)?;
+        let rewards = RecordedRewards::new(&self.transcript.context, round, &entries);
+        let mut trainer = LocalTrainer::new(training_run.with_buyer_rewards(&rewards));
         let end = trainer
             .segment(self.model, round, &mut Unthrottled)
             .map_err(|Stopped| failure_of(self.model))?;
+        if rewards.take_invalid() {
+            return Err(ProofError::Rewards(round));
+        }
         let segment = (end.weights.as_slice(), trainer.losses());
         let evaluated = evaluate(&training_run, self.model, segment, &mut Unthrottled);
-        let (checkpoint, (reading, _)) =
-            match evaluated.map_err(|Stopped| failure_of(self.model))? {
-                Some(evaluated) => (end, evaluated),
-                None => {
-                    let previous = (next, start.weights.as_slice());
-                    let evaluated = evaluate_after_divergence(
-                        &training_run,
-                        self.model,
-                        previous,
-                        &mut Unthrottled,
-                    );
-                    (start, evaluated.map_err(|Stopped| failure_of(self.model))?)
-                }
-            };
+        let (checkpoint, evaluated) = match evaluated.map_err(|Stopped| failure_of(self.model))? {
+            Some(evaluated) => (end, evaluated),
+            None => {
+                let previous = (next, start.weights.as_slice());
+                let evaluated = evaluate_after_divergence(
+                    &training_run,
+                    self.model,
+                    previous,
+                    &mut Unthrottled,
+                );
+                (start, evaluated.map_err(|Stopped| failure_of(self.model))?)
+            }
+        };
         self.compare(next, &checkpoint)?;
+        // Only the aggregator has measured the time of waiting.
+        let waited_ms = self.transcript.readings[next as usize].waited_ms();
+        let (reading, _) = append_to_excerpt(evaluated, (&entries, waited_ms));
         self.transcript
             .check_reading(next, &reading.with_steps(trainer.tallies().iter().copied().sum()))?;
         Ok(checkpoint)

@@ -3,6 +3,7 @@
 
 use super::{checks::RecordedChecks, error::ProofError};
 use crate::condition::Condition;
+use matrixai_language::steps::recorded_rewards::split_excerpt;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX, Hash,
     reading::{CheckpointReading, further},
@@ -298,6 +299,20 @@ impl Transcript {
             sha256: reading.excerpt,
             bytes_max: ARTIFACT_BYTES_MAX,
         })
+    }
+
+    /// Reads the entries of the buyer's rewards in the segment before a checkpoint. Other jobs have none.
+    pub(super) fn read_rewards(
+        &self,
+        round: u32,
+        evidence: &EvidenceReader<'_>,
+    ) -> Result<Vec<u8>, ProofError> {
+        let spec = &self.context.spec;
+        let has_entries = spec.language().is_some_and(|of| of.options.buyer_rewards.is_some());
+        let Some(file) = self.excerpts().nth(round as usize).filter(|_| has_entries) else {
+            return Ok(Vec::new());
+        };
+        Ok(split_excerpt(spec, round, &file.read(evidence)?).1.to_vec())
     }
 
     /// Compares a locally computed evaluation of a checkpoint with the one in the chain.

@@ -283,16 +283,24 @@ impl<'a> Language<'a> {
         t.join("the Merkle leaves", &leaves)
     }
 
-    /// Returns the hash of a checkpoint's excerpt.
-    pub(super) fn excerpt(&self, t: &mut Tracer<'_>, weights: &Value) -> Computed<Hash> {
+    /// Returns the hash of a checkpoint's excerpt, followed by the entries of the buyer's rewards.
+    pub(super) fn excerpt(
+        &self,
+        t: &mut Tracer<'_>,
+        weights: &Value,
+        entries: &[u8],
+    ) -> Computed<Hash> {
         let leaves = self.leaves(t, weights)?;
         let proof = t.map(format_args!("the proof of the excerpt"), &[&leaves], &|bytes| {
             Ok(Excerpt::proof(&self.schedule(), hashes(&bytes[0])))
         })?;
         let sampled =
             self.schedule().excerpt_ranges().into_iter().map(|of| 4 * of.start..4 * of.end);
-        let parts =
-            [t.cut("the weights", weights, &sampled.collect::<Vec<_>>())?, vec![proof]].concat();
+        let parts = [
+            t.cut("the weights", weights, &sampled.collect::<Vec<_>>())?,
+            vec![proof, entries.to_vec().into()],
+        ]
+        .concat();
         Ok(t.join("the excerpt", &parts)?.hash())
     }
 
@@ -304,7 +312,7 @@ impl<'a> Language<'a> {
         weights: &Value,
         (loss_e6, diverged_at): (Option<u32>, Option<u32>),
     ) -> Computed<CheckpointReading> {
-        let excerpt = self.excerpt(t, weights)?;
+        let excerpt = self.excerpt(t, weights, &[])?;
         let decoder = self.decoder(&self.layout.split(t, "the weights", weights)?);
         let loss_e6 = match loss_e6 {
             Some(loss_e6) => loss_e6,

@@ -14,7 +14,7 @@ use matrixai_kernels::{Stopped, exact::InstructionSet};
 use matrixai_language::{
     objective::{
         self, Completion, Interrupted, ObjectiveExample, ObjectiveModel, ObjectiveOutcome, Scores,
-        TreePass,
+        TreePass, buyer_scores,
     },
     rounds::{checkpoint::objective_reading, run::TrainingRun},
     steps::pipeline::Sequence,
@@ -62,6 +62,8 @@ struct ObjectiveSteps<'a, 't> {
     policy: &'a Policy<'a>,
     stop_ids: &'a [u32],
     gradients: Gradients,
+    /// If the buyer supplies the rewards, the example's step and position, and its recorded entry.
+    recorded: Option<([u32; 2], &'a [u8])>,
 }
 
 /// The completions that a player has last sampled at full speed, with their weights' hash and seed.
@@ -96,11 +98,12 @@ impl<'a> Policy<'a> {
     }
 }
 
-/// Returns the outcome of the example at a place, and the chunks of its gradient.
+/// Returns the outcome of the example at a place, and the chunks of its gradient. `entry` has the buyer's
+/// rewards, if the job has them.
 pub(super) fn train(
     t: &mut Tracer<'_>,
     policy: &Policy<'_>,
-    place: &ExamplePlace,
+    (place, entry): (&ExamplePlace, &[u8]),
 ) -> Computed<(ObjectiveOutcome, Vec<Value>)> {
     let Policy { model, .. } = policy;
     require(place.position < place.examples)?;
@@ -108,7 +111,8 @@ pub(super) fn train(
         vec![run.sampler().batch(place.step.into(), 0).objective_example(place.position)]
     })?;
     let (stop_ids, gradients) = (&selection.stop_ids, model.layout.no_gradients(&model.plan));
-    let mut steps = ObjectiveSteps { t: &mut *t, policy, stop_ids, gradients };
+    let recorded = model.spec.options.buyer_rewards.map(|_| ([place.step, place.position], entry));
+    let mut steps = ObjectiveSteps { t: &mut *t, policy, stop_ids, gradients, recorded };
     let example = selection.examples.first().or_failed()?.borrowed();
     let outcome = objective::train(&mut steps, model.spec, (&example, place.examples))?;
     let gradients = steps.gradients;
@@ -129,17 +133,18 @@ pub(super) fn train(
     Ok((outcome, chunks))
 }
 
-/// Works like [`Language::evaluate`] for any objective.
+/// Works like [`Language::evaluate`] for any objective. `entries` are the buyer's rewards in the
+/// segment before the checkpoint.
 pub(super) fn evaluate(
     t: &mut Tracer<'_>,
     model: &Language<'_>,
-    weights: &Value,
+    (weights, entries): (&Value, &[u8]),
     known: (Option<u32>, Option<u32>),
 ) -> Computed<CheckpointReading> {
     if model.spec.options.objective.is_sft() {
         return model.evaluate(t, weights, known);
     }
-    let excerpt = model.excerpt(t, weights)?;
+    let excerpt = model.excerpt(t, weights, entries)?;
     let policy = &Policy::new(t, model, weights)?;
     let selection = select(t, model, &|run| run.objective_eval_examples())?;
     let examples: Vec<_> = selection.examples.iter().map(SelectedExample::borrowed).collect();
@@ -148,6 +153,7 @@ pub(super) fn evaluate(
         policy,
         stop_ids: &selection.stop_ids,
         gradients: Gradients::new(),
+        recorded: None,
     };
     let evaluation = objective::evaluate(steps, model.spec, &examples)?;
     Ok(objective_reading(excerpt, (evaluation, selection.has_validation), known))
@@ -182,7 +188,7 @@ impl SelectedExample {
     /// The bit of a token's word that holds its entry of the loss mask.
     const UNMASKED: u32 = 1 << 31;
 
-    fn encode(ObjectiveExample { example, index, seed }: &ObjectiveExample<'_>) -> Vec<u8> {
+    fn encode(ObjectiveExample { example, index, seed, .. }: &ObjectiveExample<'_>) -> Vec<u8> {
         let tokens = example.ids.iter().zip(example.loss_mask);
         let tokens = tokens.map(|(id, counts)| if *counts { id | Self::UNMASKED } else { *id });
         seed.iter()
@@ -202,7 +208,7 @@ impl SelectedExample {
 
     fn borrowed(&self) -> ObjectiveExample<'_> {
         let example = Example { ids: &self.ids, loss_mask: &self.loss_mask };
-        ObjectiveExample { example, index: self.index, seed: self.seed }
+        ObjectiveExample { example, index: self.index, seed: self.seed, buyer: None }
     }
 }
 
@@ -252,6 +258,12 @@ impl ObjectiveModel for ObjectiveSteps<'_, '_> {
         completions: &[Completion],
     ) -> Computed<Scores> {
         let (model, settings) = (self.policy.model, self.policy.settings()?);
+        if let Some((terms, (place, entry))) = model.spec.options.buyer_rewards.zip(self.recorded) {
+            // The claim names the entry, and both parties have agreed on the completions. Checking one
+            // signature needs no unit.
+            let answer = terms.open(&model.context.job, &prompt.group(place, completions), entry);
+            return answer.map(buyer_scores).or_failed();
+        }
         let inputs = (std::slice::from_ref(&model.dataset), settings.fuel * OPS_PER_FUEL);
         let outputs = self.t.unit(format_args!("the rewards"), inputs, &|host, bytes| {
             let tokens = model.tokens(host, &bytes[0])?;

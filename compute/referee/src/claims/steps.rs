@@ -23,7 +23,7 @@ use matrixai_protocol::{
     sha256,
     steps::{
         ShareRecord, StepRecord, checked_steps, contributions, digest_salt, partial_fingerprint,
-        record_hash, seal, tallied_contributions, trace,
+        record_hash, seal, segment_rewards, tallied_contributions, trace,
     },
 };
 use prost::Message as _;
@@ -111,9 +111,12 @@ pub(super) fn checkpoint(
     let worked: Vec<v1::SegmentContribution> = worked.iter().map(Into::into).collect();
     // This follows `matrixai_language::steps::checkpoint::evaluate`.
     let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
-    let loss_e6 = recent_loss_e6(&losses).filter(|_| has_validation);
-    let evaluated =
-        is_finite.then(|| objective::evaluate(t, model, &state[0], (loss_e6, None))).transpose()?;
+    let uses_step_losses = has_validation || model.spec.options.buyer_rewards.is_some();
+    let loss_e6 = recent_loss_e6(&losses).filter(|_| uses_step_losses);
+    let (entries, waited_ms) = segment_rewards(model.spec, &records);
+    let evaluated = is_finite
+        .then(|| objective::evaluate(t, model, (&state[0], &entries), (loss_e6, None)))
+        .transpose()?;
     let is_sound = |of: &CheckpointReading| {
         of.loss_e6 < u32::MAX && loss_e6.and(of.held_back_loss_e6) != Some(u32::MAX)
     };
@@ -124,13 +127,14 @@ pub(super) fn checkpoint(
             objective::evaluate(
                 t,
                 model,
-                &state[0],
+                (&state[0], &entries),
                 (None, claim.recorded.as_ref().map(|_| records.len() as u32)),
             )?
         }
     };
     let after = claim.after.as_ref().or_failed()?;
-    let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
+    let reading =
+        reading.with_steps(records.iter().map(StepRecord::tally).sum()).with_waiting(waited_ms);
     Ok(after.weights == state[0].hash()
         && after.optimiser == state[1].hash()
         && claim.reading == Some(reading.into())
@@ -328,8 +332,10 @@ fn share(
         for &position in &claimed.examples {
             // Rounding does not depend on the number of tokens.
             let place = ExamplePlace { step, position, examples, loss_tokens: 0 };
+            let entry = claimed.reward_entry(position, model.spec.reward_entry_bytes());
             add(t, position, &|t, sums| {
-                let (outcome, gradients) = objective::train(t, &policy, &place)?;
+                let (outcome, gradients) =
+                    objective::train(t, &policy, (&place, entry.unwrap_or_default()))?;
                 let digest = layout.round(t, (&gradients, &moments), (&place, &salt, 0), sums)?;
                 Ok(ExampleOutcome::of_objective(&outcome, examples, &digest))
             })?;

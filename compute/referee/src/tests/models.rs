@@ -57,6 +57,7 @@ impl Model {
     pub(super) fn with_options(self) -> Self {
         let options = TrainingOptions {
             sharded: false,
+            buyer_rewards: None,
             precision: Precision::Int8,
             recompute: true,
             objective: Default::default(),

@@ -1,7 +1,9 @@
 //! Results of DPO and GRPO, and the ways in which a member could cheat in GRPO.
 
 use super::{
-    CHALLENGER, DEFENDER, SMALL, Work, losers,
+    CHALLENGER, DEFENDER, SMALL, Work,
+    buyer::FickleBuyer,
+    losers,
     models::{Model, gpt2, llama, random_ids},
     play,
     trainings::{Job, Prover, claims_with_prover, step_claims},
@@ -17,15 +19,15 @@ use matrixai_language::{
 };
 use matrixai_proto::v1::dispute_case::Claim;
 use matrixai_protocol::{
-    language::{E12, GroupSettings, LanguageSpec, Lora, Objective, TrainingOptions},
-    spec::TrainingSpec,
+    language::{BuyerRewards, E12, GroupSettings, LanguageSpec, Lora, Objective, TrainingOptions},
+    spec::{self, TrainingSpec},
 };
 use matrixai_rewards::{ONE_E6, RewardRule, Rewards, WeightedReward};
 use matrixai_training::Context;
 
 const GRPO: Objective = Objective::Grpo(GroupSettings { group: 3, max_tokens: 3, fuel: 0 });
 
-/// Returns a member's shares and the last checkpoint of each of four trainings.
+/// Returns a member's shares and the last checkpoint of each of five trainings.
 pub(super) fn all() -> Vec<Work> {
     let dpo = Objective::Dpo { beta_e12: E12 / 2 };
     let mut all = Vec::new();
@@ -39,6 +41,8 @@ pub(super) fn all() -> Vec<Work> {
         let name = format!("{} with {}", model.name, objective.as_str());
         all.extend(step_claims(&name, job(&model, lora, objective)).into_iter().skip(3));
     }
+    let signed = step_claims("llama with a buyer's rewards", buyer_job(FickleBuyer::terms()));
+    all.extend(signed.into_iter().skip(3));
     all
 }
 
@@ -106,6 +110,13 @@ fn grpo_job() -> Job {
     job(&model, lora, GRPO)
 }
 
+fn buyer_job(terms: BuyerRewards) -> Job {
+    let mut job = grpo_job();
+    let spec::Model::Language(language) = &mut job.context.spec.model else { unreachable!() };
+    language.options.buyer_rewards = Some(terms);
+    job
+}
+
 /// The units of every token must give what the sampler does, although honest players rarely run them.
 #[test]
 fn a_wrong_bit_in_any_kind_of_unit_of_a_group_loses() {
@@ -154,5 +165,43 @@ fn a_member_that_picks_samples_uses_an_old_adapter_or_inflates_a_reward_loses() 
         claim.fingerprints.clear();
         let mut players = [DEFENDER, CHALLENGER].map(|_| work.player(&work.honest, None));
         assert_eq!(losers(&play((&work.honest, SMALL), &mut players, DEFENDER)), [true, false]);
+    }
+}
+
+/// The buyer signs other rewards whenever it is asked again, and its answer to a challenger is not an input.
+#[test]
+fn only_the_rewards_that_the_buyer_has_signed_for_a_share_decide_about_it() {
+    let terms = FickleBuyer::terms();
+    let add = |share: &mut Share, model: &mut Transformer, example: PlacedExample<'_>| {
+        share.add(model, example, &mut |_, _| {}, &mut Unthrottled).unwrap();
+    };
+    let picks: &Prover<'_> = &|share, model, placed| {
+        let PlacedExample::Objective(example, place, tokens) = placed else { unreachable!() };
+        let picked = ObjectiveExample { seed: [1; 32], ..example };
+        add(share, model, PlacedExample::Objective(picked, place, tokens));
+    };
+    let ignores: &Prover<'_> = &|share, model, placed| {
+        let PlacedExample::Objective(example, place, tokens) = placed else { unreachable!() };
+        // The share records the first answer, and is computed with a second one.
+        add(&mut Share::new(model.parameters()), model, placed);
+        let other = FickleBuyer::new([8; 20]);
+        let buyer = example.buyer.map(|(_, at)| (&other as _, at));
+        add(
+            share,
+            model,
+            PlacedExample::Objective(ObjectiveExample { buyer, ..example }, place, tokens),
+        );
+    };
+    let honest: &Prover<'_> = &add;
+    let other_key = BuyerRewards { key: [9; 32], ..terms };
+    for (terms, prover, loses) in [
+        (terms, honest, false),
+        (other_key, honest, true),
+        (terms, picks, true),
+        (terms, ignores, true),
+    ] {
+        let work = claims_with_prover("a member", buyer_job(terms), prover).swap_remove(3);
+        let mut players = [DEFENDER, CHALLENGER].map(|_| work.player(&work.honest, None));
+        assert_eq!(losers(&play((&work.honest, SMALL), &mut players, DEFENDER)), [loses, !loses]);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     Files, Work,
+    buyer::FickleBuyer,
     models::{Model, every_format, gpt2, llama, random_ids},
 };
 use crate::value::encoded;
@@ -13,7 +14,7 @@ use matrixai_language::{
         checkpoint::{DeltaSum, LanguageCheckpoint},
         run::TrainingRun,
     },
-    steps::{self, checkpoint::StepCheckpoint, share::Share},
+    steps::{self, checkpoint::StepCheckpoint, recorded_rewards::append_to_excerpt, share::Share},
     tokens::{Example, Shard, ShardEntry, TokenDataset},
     transformer::{PlacedExample, Transformer},
 };
@@ -23,7 +24,7 @@ use matrixai_protocol::{
     spec::{self, PerceptronSpec, TrainingSpec},
     steps::{
         StepRecord, checked_steps, contributions, digest_salt, fingerprint, record_hash,
-        tallied_contributions,
+        segment_rewards, tallied_contributions,
     },
 };
 use matrixai_training::{
@@ -340,8 +341,12 @@ pub(super) type Prover<'a> = dyn Fn(&mut Share, &mut Transformer, PlacedExample<
 /// Works like [`step_claims`], with a function that computes the examples of both members.
 pub(super) fn claims_with_prover(name: &str, job: Job, prover: &Prover<'_>) -> Vec<Work> {
     let Job { context, tokens, mut model, mut files } = job;
-    let (run, mut codec, mut all) =
-        (TrainingRun::new(&context, &tokens), BlockCodec::default(), Vec::new());
+    let buyer = FickleBuyer::new(context.job);
+    let (run, mut codec, mut all) = (
+        TrainingRun::new(&context, &tokens).with_buyer_rewards(&buyer),
+        BlockCodec::default(),
+        Vec::new(),
+    );
     let (mut evaluator, mut sampler, rho, mut start) =
         (model.fork(1), run.sampler(), [6; 32], None);
     let mut previous = StepCheckpoint::of(&model);
@@ -359,9 +364,12 @@ pub(super) fn claims_with_prover(name: &str, job: Job, prover: &Prover<'_>) -> V
                 if is_checked && machine == [1; 20] {
                     fingerprints[0] = fingerprint(&rho, step, share.sums(), share.loss());
                 }
-                shares.push(share.record(machine, codec.hash(share.sums())).0);
+                let (mut record, _) = share.record(machine, codec.hash(share.sums()));
+                record.rewards = buyer.take_entries();
+                shares.push(record);
             }
-            let record = StepRecord { step, shares, total: codec.hash(&total) };
+            let waited_ms = run.language.options.buyer_rewards.map_or(0, |_| 7);
+            let record = StepRecord { step, shares, total: codec.hash(&total), waited_ms };
             if is_checked {
                 fingerprints[1] = fingerprint(&rho, step, &total, record.loss());
             }
@@ -390,7 +398,7 @@ pub(super) fn claims_with_prover(name: &str, job: Job, prover: &Prover<'_>) -> V
             &mut Unthrottled,
         )
         .unwrap();
-        let (reading, _) = evaluated.unwrap_or_else(|| {
+        let evaluated = evaluated.unwrap_or_else(|| {
             saved = previous.clone();
             steps::checkpoint::evaluate_after_divergence(
                 &run,
@@ -401,6 +409,8 @@ pub(super) fn claims_with_prover(name: &str, job: Job, prover: &Prover<'_>) -> V
             .unwrap()
         });
         let after = hashes(&mut files, saved.weights.clone(), saved.optimiser.clone());
+        let (entries, waited_ms) = segment_rewards(run.language, &records);
+        let (reading, _) = append_to_excerpt(evaluated, (&entries, waited_ms));
         let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
         let worked = match run.language.options.objective.is_sft() {
             true => contributions(&records, |step, at| {

@@ -372,6 +372,8 @@ impl Abilities {
     pub const MARKED_ANSWERS: Self = Self(2_048);
     /// The worker accepts its owner's delegated keys, and ends the streams of a revoked key.
     pub const DELEGATED_KEYS: Self = Self(4_096);
+    /// The worker trains with rewards that the job's buyer signs.
+    pub const BUYER_REWARDS: Self = Self(8_192);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -212,6 +212,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::SHARES_INPUTS, c.streams && c.shares_inputs)
         .with(Abilities::MARKED_ANSWERS, c.marked_answers)
         .with(Abilities::DELEGATED_KEYS, c.delegated_keys)
+        .with(Abilities::BUYER_REWARDS, c.training_options && c.buyer_rewards)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -50,6 +50,13 @@ pub(crate) fn verification_ms(row: &JobRow, segments: usize) -> u64 {
         .min(leases::LEASE_MS_MAX)
 }
 
+/// Returns the longest time, in ms, for which a segment waits for the buyer's rewards. It is 0 for a job
+/// without them.
+pub(crate) fn reward_wait_ms(spec: &TrainingSpec) -> u32 {
+    let terms = spec.language().and_then(|language| language.options.buyer_rewards);
+    terms.map_or(0, |terms| terms.wait_ms())
+}
+
 /// Returns the reason to stop training early at the checkpoint after this round, if there is one.
 pub(crate) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Option<String> {
     let patience = row.spec.language()?.patience;
@@ -59,6 +66,11 @@ pub(crate) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Opti
             .saturating_mul(row.spec.steps_per_round.into())
             .saturating_add(steps.into());
         return Some(format!("Training diverged at step {step}."));
+    }
+    let wait_ms = reward_wait_ms(&row.spec);
+    if wait_ms > 0 && state.reading(row.id, round)?.waited_ms() >= wait_ms {
+        let seconds = wait_ms / 1_000;
+        return Some(format!("The machines have waited {seconds} s for the buyer's rewards."));
     }
     let stalled = patience > 0 && round.saturating_sub(best_round(state, row.id)?) >= patience;
     let measure = row.spec.language()?.options.objective.groups().map_or("loss", |_| "reward");

@@ -39,7 +39,9 @@ pub(crate) fn can_hold(state: &State, machine: MachineId, spec: &TrainingSpec) -
         None => Some(memory_bytes(spec)),
     };
     let ram_bytes = state.machines.get(&machine).map_or(0, |row| row.inventory.ram_bytes);
+    let has_buyer_rewards = spec.language_needs().is_some_and(|needs| needs.has_buyer_rewards);
     needed.is_some_and(|needed| needed <= ram_bytes)
+        && (!has_buyer_rewards || state.abilities(machine).contains(Abilities::BUYER_REWARDS))
 }
 
 /// Starts a job for which the market has found all machines. The machines' rows already name the

@@ -231,6 +231,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
             TextAttribute::MarkedAnswers => self.has(Abilities::MARKED_ANSWERS),
             TextAttribute::DelegatedKeys => self.has(Abilities::DELEGATED_KEYS),
+            TextAttribute::BuyerRewards => self.has(Abilities::BUYER_REWARDS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -419,6 +420,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::SharesInputs
             | TextAttribute::Encryption
             | TextAttribute::MarkedAnswers
+            | TextAttribute::BuyerRewards
             | TextAttribute::DelegatedKeys
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
@@ -467,6 +469,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::SharesInputs
         | TextAttribute::Encryption
         | TextAttribute::MarkedAnswers
+        | TextAttribute::BuyerRewards
         | TextAttribute::DelegatedKeys
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures

@@ -4,17 +4,21 @@
 //! members are billed for their tokens instead: for the time that these take at the speed at which
 //! the machine was rented. The total is limited to the time for which it has been a member. A limit
 //! on each segment would underpay when several checkpoints are agreed at once after a wait.
+//!
+//! The time in which a segment has waited for the buyer's rewards counts as the tokens that each of its
+//! members could have trained on meanwhile.
 
 use crate::{
     blocks::weights,
     context::Context,
     ids::{JobId, MachineId},
+    jobs::language,
     market::index_sync,
     money::Money,
     power,
     rows::{
         jobs::{JobRow, Member, MemberStatus},
-        steps::{BilledWork, Participant, SegmentWork},
+        steps::{BilledWork, Participant, SegmentResult, SegmentWork},
     },
     state::State,
 };
@@ -47,6 +51,19 @@ pub(super) fn checked_tokens(spec: &TrainingSpec, segment: u32, work: &SegmentWo
     saturate(scale(work.tokens.into(), steps.div_ceil(CHECK_INTERVAL.into()), steps))
 }
 
+/// Returns the tokens that a member is billed for its contribution to a segment that has waited for
+/// `waited_ms`.
+fn trained_tokens(spec: &TrainingSpec, member: &Member, work: &SegmentWork, waited_ms: u32) -> u64 {
+    let waited_ms = waited_ms.min(language::reward_wait_ms(spec));
+    let ops = scale(waited_ms.into(), member.speed_matched.into(), MS_PER_S);
+    work.tokens.saturating_add(saturate(scale(ops, 1, operations(spec, 1))))
+}
+
+/// Returns the time, in ms, for which an agreed segment has waited for the buyer's rewards.
+fn waited_ms(state: &State, job: JobId, segment: u32) -> u32 {
+    state.reading(job, segment.saturating_add(1)).map_or(0, |reading| reading.waited_ms())
+}
+
 /// Returns the times, in ms, that a member is billed for training and for checks, if it has done
 /// this work within `elapsed_ms`.
 fn billed_ms(spec: &TrainingSpec, member: &Member, work: BilledWork, elapsed_ms: u64) -> [u64; 2] {
@@ -74,14 +91,19 @@ pub(super) fn bill_segment(state: &mut State, now_ms: u64, job: JobId, segment: 
             (check.work, vote.is_some_and(|vote| vote.endorses), check.verifier)
         })
         .collect();
+    let waited_ms = waited_ms(state, job, segment);
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
     // The hold covers only the rental, after which a job that was cut may still agree on checkpoints.
     let agreed_ms = agreed_ms.min(row.rental_end_ms());
     let add = |sum: &mut u64, tokens: u64| *sum = sum.saturating_add(tokens);
     for (work, endorsed, verifier) in checks {
         add(&mut steps.tokens, work.tokens);
-        if let Some(prover) = steps.participant_mut(work.machine).filter(|_| endorsed) {
-            add(&mut prover.work.trained_tokens, work.tokens);
+        let member = row.member(work.machine).filter(|_| endorsed);
+        if let Some((member, prover)) = member.zip(steps.participant_mut(work.machine)) {
+            add(
+                &mut prover.work.trained_tokens,
+                trained_tokens(&row.spec, member, &work, waited_ms),
+            );
         }
         if let Some(verifier) = verifier.and_then(|machine| steps.participant_mut(machine)) {
             add(&mut verifier.work.checked_tokens, checked_tokens(&row.spec, segment, &work));
@@ -96,7 +118,7 @@ pub(super) fn bill_segment(state: &mut State, now_ms: u64, job: JobId, segment: 
     }
 }
 
-/// Returns whether a job's hold covers its agreed segments and one more with these contributions.
+/// Returns whether a job's hold covers its agreed segments and one more with this result.
 /// The hold pays for the ordered machines over the whole rental, so only a job with recruits can
 /// exceed it.
 pub(super) fn can_pay_for(
@@ -104,15 +126,18 @@ pub(super) fn can_pay_for(
     now_ms: u64,
     job: JobId,
     segment: u32,
-    contributions: &[SegmentWork],
+    result: &SegmentResult,
 ) -> bool {
     let Some((row, steps)) = state.step_rows(job) else { return false };
     if row.members.len() <= row.order.machines as usize {
         return true;
     }
-    let agreed = state.steps.unverified_checks(job).map(|((_, of, _), check)| (of, check.work));
-    let pending: Vec<(u32, SegmentWork)> =
-        agreed.chain(contributions.iter().map(|work| (segment, *work))).collect();
+    let agreed = state
+        .steps
+        .unverified_checks(job)
+        .map(|((_, of, _), check)| (of, check.work, waited_ms(state, job, of)));
+    let next = result.contributions.iter().map(|work| (segment, *work, result.reading.waited_ms()));
+    let pending: Vec<(u32, SegmentWork, u32)> = agreed.chain(next).collect();
     let (mut total, mut checks_max) = (Money::ZERO, Money::ZERO);
     for (member, participant) in row.members.iter().zip(&steps.participants) {
         if member.status != MemberStatus::Guilty {
@@ -128,17 +153,19 @@ pub(super) fn can_pay_for(
 }
 
 /// Returns a member's pay once the pending contributions are verified: first if it checks none of
-/// them, and then if it checks all those of other members.
+/// them, and then if it checks all those of other members. Each contribution has its segment and that
+/// segment's time of waiting.
 fn projected_pay(
     row: &JobRow,
     (member, participant): (&Member, &Participant),
-    pending: &[(u32, SegmentWork)],
+    pending: &[(u32, SegmentWork, u32)],
     now_ms: u64,
 ) -> [Money; 2] {
     let mut all = participant.work;
-    for (segment, work) in pending {
+    for (segment, work, waited_ms) in pending {
         if work.machine == member.machine {
-            all.trained_tokens = all.trained_tokens.saturating_add(work.tokens);
+            let tokens = trained_tokens(&row.spec, member, work, *waited_ms);
+            all.trained_tokens = all.trained_tokens.saturating_add(tokens);
         } else {
             let tokens = checked_tokens(&row.spec, *segment, work);
             all.checked_tokens = all.checked_tokens.saturating_add(tokens);
@@ -154,13 +181,14 @@ fn projected_pay(
 
 /// Credits the members of a job that has been paid with computing power and election weight for
 /// their tokens. A seeded job earns neither, because its gradients could be stored and sent again.
-/// Nor does a job with reward programs, whose author could skip the fuel that they burn, or an
-/// in-house job.
+/// Nor does a job with reward programs, whose author could skip the fuel that they burn, a job
+/// whose tokens include the wait for its buyer's rewards, or an in-house job.
 pub(super) fn credit(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, steps)) = state.step_rows(job) else { return };
     let has_programs = row.spec.language().is_some_and(|language| language.reward_fuel() > 0);
     if row.spec.sync != (Synchronisation::Step { seeded: false })
         || has_programs
+        || language::reward_wait_ms(&row.spec) > 0
         || state.is_in_house(job)
     {
         return;

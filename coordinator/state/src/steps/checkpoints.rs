@@ -278,8 +278,7 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     for (machine, has_same_record) in dissenters {
         punish_dissent(state, ctx, job, machine, has_same_record);
     }
-    let is_affordable =
-        |segment| billing::can_pay_for(state, ctx.now_ms, job, segment, &result.contributions);
+    let is_affordable = |segment| billing::can_pay_for(state, ctx.now_ms, job, segment, &result);
     let unpaid = (JobState::Expired, CloseReason::Expired);
     if !round.checked_sub(1).is_none_or(is_affordable) {
         ending::cut(state, ctx, job, unpaid, "Its reserved funds do not cover another segment.");
@@ -346,7 +345,10 @@ fn append(state: &mut State, ctx: &mut Context, job: JobId, round: u32, result: 
         value_e6.abs() / 1_000_000,
         value_e6.abs() % 1_000_000
     );
-    ctx.event("job.round", job, text);
+    // A job with the buyer's rewards has no reward before its first step.
+    if round > 0 || language::reward_wait_ms(&row.spec) == 0 {
+        ctx.event("job.round", job, text);
+    }
     let agreed = AgreedCheckpoint {
         digest: result.digest(),
         record: result.record,

@@ -6,7 +6,6 @@ use super::{
     ending, members, progress,
 };
 use crate::{
-    closing::CloseReason,
     command::{
         FailureReason, TaskFailed,
         steps::{MemberReport, StepCommand},
@@ -125,8 +124,7 @@ pub(crate) fn cancel(state: &mut State, ctx: &mut Context, job: JobId, text: &st
     if row.round >= row.spec.rounds {
         return Refusal::WrongState.into();
     }
-    let unpaid = (JobState::Cancelled, CloseReason::Buyer);
-    ending::cut_to_reported(state, ctx, job, unpaid, text);
+    ending::cut_cancelled(state, ctx, job, text);
     conclude(state, ctx, job, Ok(()))
 }
 

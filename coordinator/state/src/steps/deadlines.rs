@@ -7,7 +7,7 @@
 use super::{billing, objections, tables::CheckKey};
 use crate::{
     ids::{JobId, MachineId},
-    jobs::language::LINK_BYTES_PER_MS,
+    jobs::language::{LINK_BYTES_PER_MS, reward_wait_ms},
     leases::{self, LEASE_MS_MAX},
     rows::{
         jobs::{JobRow, JobState, Member},
@@ -54,7 +54,7 @@ fn transfer_ms(row: &JobRow, bytes_per_parameter: u64) -> u64 {
 
 /// Returns the time allowed for one checkpoint, in ms. It suffices for the second fastest computing
 /// member to download everything that it needs and to compute the whole segment alone, in case the
-/// fastest one stalls.
+/// fastest one stalls, and to wait for the buyer's rewards.
 fn segment_ms(row: &JobRow, steps: &StepRow) -> u64 {
     let computing = steps.active(row).filter(|(_, participant)| participant.computes);
     let mut speeds: Vec<u64> = computing.map(|(member, _)| member.speed_matched).collect();
@@ -65,6 +65,12 @@ fn segment_ms(row: &JobRow, steps: &StepRow) -> u64 {
     leases::lease_ms(row.spec.task_ops().into(), speed)
         .saturating_add(start_bytes.saturating_add(row.spec.dataset_bytes) / LINK_BYTES_PER_MS)
         .saturating_add(transfer_ms(row, step_bytes.saturating_add(CHECKPOINT_BYTES)))
+        .saturating_add(reward_wait_ms(&row.spec).into())
+}
+
+/// Returns whether the rental has room for one more segment.
+pub(super) fn has_time_for_segment(now_ms: u64, row: &JobRow, steps: &StepRow) -> bool {
+    now_ms.saturating_add(segment_ms(row, steps)) <= row.rental_end_ms()
 }
 
 /// Returns the time allowed for a check, in ms, if its verifier has this many tokens to recompute

@@ -7,7 +7,7 @@ use crate::{
     context::Context,
     disputes::turns,
     ids::{Hash, JobId},
-    jobs::close,
+    jobs::{close, language},
     rows::jobs::{Accuracy, JobState},
     state::State,
     verdicts::payments,
@@ -49,6 +49,27 @@ pub(super) fn cut_to_reported(
     match checkpoints::last_reported(state, job) {
         Some(reported) => cut_at(state, ctx, (job, reported), unpaid, text),
         None => cut(state, ctx, job, unpaid, text),
+    }
+}
+
+/// Cuts a job that is cancelled. A job with the buyer's rewards first completes its current segment, if
+/// its rental has room for that. A buyer could otherwise keep the machines waiting, and then cancel just
+/// before the time limit at which they would be paid.
+pub(super) fn cut_cancelled(state: &mut State, ctx: &mut Context, job: JobId, text: &str) {
+    let (unpaid, next) =
+        ((JobState::Cancelled, CloseReason::Buyer), state.steps.next_checkpoint(job));
+    let current = state.step_rows(job).and_then(|(row, steps)| {
+        let completes = language::reward_wait_ms(&row.spec) > 0
+            && next > 0
+            && (steps.closing_ms.is_some()
+                || deadlines::has_time_for_segment(ctx.now_ms, row, steps));
+        let current =
+            checkpoints::last_reported(state, job).map_or(next, |of| of.saturating_add(1));
+        completes.then_some(current.min(row.spec.rounds))
+    });
+    match current {
+        Some(last) => cut_at(state, ctx, (job, last), unpaid, text),
+        None => cut_to_reported(state, ctx, job, unpaid, text),
     }
 }
 

@@ -22,7 +22,7 @@ use matrixai_proto::{
     v1::{self, command::Kind, dispute_case::Claim},
 };
 use matrixai_protocol::{
-    reading::CheckpointReading,
+    reading::{CheckpointReading, CheckpointTallies},
     sha256,
     steps::{self, ShareRecord, StepRecord, UNVERIFIED_SEGMENTS_MAX},
 };
@@ -72,6 +72,8 @@ pub struct StepCluster {
     pub lying_nodes: BTreeSet<u64>,
     /// The checkpoint that reports a divergence.
     pub diverges_at: Option<u32>,
+    /// The time for which each segment waits for the buyer's rewards, in ms. Later segments do not wait.
+    pub waits_ms: Vec<u32>,
     faults: BTreeSet<(MachineId, MemberFault)>,
     /// The records of the segments that have been computed and not rolled back.
     segments: Vec<Vec<StepRecord>>,
@@ -99,6 +101,7 @@ fn true_share(machine: [u8; 20], step: u32, examples: Vec<u32>) -> (ShareRecord,
     let trace = steps::trace(&steps::digest_salt(&[0; 20], &machine, step), [&sum]);
     (
         ShareRecord {
+            rewards: Vec::new(),
             machine,
             examples,
             loss: 1,
@@ -156,6 +159,7 @@ impl StepCluster {
             job,
             lying_nodes: BTreeSet::new(),
             diverges_at: None,
+            waits_ms: Vec::new(),
             faults: BTreeSet::new(),
             segments: Vec::new(),
             epoch: 0,
@@ -310,6 +314,7 @@ impl StepCluster {
             ShareRecord { sum, ..share }
         };
         let record = |step| StepRecord {
+            waited_ms: 0,
             step,
             shares: (0..).zip(&machines).map(|dealt| share(step, dealt)).collect(),
             total: if is_false { [0; 32] } else { true_total(step) },
@@ -365,7 +370,14 @@ impl StepCluster {
             loss_e6: 1_000_000 / (round + 1),
             held_back_loss_e6: Some(round.abs_diff(2)),
             diverged_at: (self.diverges_at == Some(round)).then_some(7),
-            tallies: None,
+            tallies: round
+                .checked_sub(1)
+                .and_then(|segment| self.waits_ms.get(segment as usize))
+                .map(|&waited_ms| CheckpointTallies {
+                    steps: Default::default(),
+                    evaluated: Default::default(),
+                    waited_ms,
+                }),
         };
         let contributions = steps::contributions(records, |_, _| SEQUENCE.into());
         Box::new(v1::CheckpointReached {

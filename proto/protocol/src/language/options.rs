@@ -1,6 +1,6 @@
 //! The choices of how a language model's training is computed (§2.9).
 
-use super::Objective;
+use super::{BuyerRewards, Objective};
 use serde::{Deserialize, Serialize};
 
 /// The arithmetic of the matrix products with frozen weights.
@@ -28,6 +28,10 @@ pub struct TrainingOptions {
     /// stores this beside the struct too.
     #[serde(skip)]
     pub sharded: bool,
+    /// The terms on which the buyer supplies the rewards of GRPO. The encoding stores them beside the
+    /// struct too.
+    #[serde(skip)]
+    pub buyer_rewards: Option<BuyerRewards>,
 }
 
 impl Precision {

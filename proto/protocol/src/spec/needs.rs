@@ -4,8 +4,10 @@
 use super::TrainingSpec;
 
 const GIB: u64 = 1 << 30;
-/// The query for workers that support all [`crate::language::TrainingOptions`].
+/// The query for workers that support the [`crate::language::TrainingOptions`] of rules version 6.
 pub const TRAINING_OPTIONS_QUERY: &str = "training_options == \"yes\"";
+/// The query for workers that train with the buyer's rewards. They also have all training options.
+const BUYER_REWARDS_QUERY: &str = "buyer_rewards == \"yes\"";
 
 /// The memory that a member of a job needs, including that of the data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +16,8 @@ pub struct WorkerNeeds {
     pub memory_bytes: u64,
     /// The memory of a worker before rules version 6, or `None` if it cannot run the job.
     pub older_worker_bytes: Option<u64>,
+    /// Whether the job's buyer supplies its rewards, which workers before rules version 7 would ignore.
+    pub has_buyer_rewards: bool,
 }
 
 impl TrainingSpec {
@@ -27,15 +31,22 @@ impl TrainingSpec {
         let older_worker_bytes = language.options.is_default().then_some(older);
         // A difference within one GiB is not worth a further condition in the job's order.
         let alike = older_worker_bytes.filter(|older| older.div_ceil(GIB) == own.div_ceil(GIB));
-        Some(WorkerNeeds { memory_bytes: alike.unwrap_or(own), older_worker_bytes })
+        let has_buyer_rewards = language.options.buyer_rewards.is_some();
+        Some(WorkerNeeds {
+            memory_bytes: alike.unwrap_or(own),
+            older_worker_bytes,
+            has_buyer_rewards,
+        })
     }
 }
 
 impl WorkerNeeds {
-    /// Returns the condition that excludes the older workers for which `memory_bytes` is not enough.
+    /// Returns the condition that excludes the older workers that lack the job's options, or for which
+    /// `memory_bytes` is not enough.
     #[must_use]
     pub fn condition(self) -> Option<String> {
         match self.older_worker_bytes {
+            None if self.has_buyer_rewards => Some(BUYER_REWARDS_QUERY.to_owned()),
             None => Some(TRAINING_OPTIONS_QUERY.to_owned()),
             Some(older) if older == self.memory_bytes => None,
             Some(older) => {

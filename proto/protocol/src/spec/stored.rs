@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Model, PerceptronSpec, TrainingSpec};
 use crate::{
     Hash,
-    language::{LanguageSpec, Objective, TrainingOptions},
+    language::{BuyerRewards, LanguageSpec, Objective, TrainingOptions},
     steps::Synchronisation,
 };
 
@@ -66,6 +66,13 @@ enum StoredModel {
         seeded: Option<bool>,
         options: TrainingOptions,
     },
+    WithBuyerRewards {
+        language: Box<LanguageSpec>,
+        seeded: Option<bool>,
+        options: TrainingOptions,
+        objective: Objective,
+        terms: BuyerRewards,
+    },
 }
 
 impl From<StoredSpec> for TrainingSpec {
@@ -91,6 +98,10 @@ impl From<StoredSpec> for TrainingSpec {
             }
             StoredModel::WithObjective { language, seeded, options, objective } => {
                 with_options(language, seeded, TrainingOptions { objective, ..options })
+            }
+            StoredModel::WithBuyerRewards { language, seeded, options, objective, terms } => {
+                let options = TrainingOptions { objective, buyer_rewards: Some(terms), ..options };
+                with_options(language, seeded, options)
             }
         };
         let perceptron = PerceptronSpec {
@@ -133,6 +144,16 @@ impl From<TrainingSpec> for StoredSpec {
                     Synchronisation::Step { seeded } => Some(seeded),
                 };
                 match (seeded, language.options) {
+                    (
+                        _,
+                        options @ TrainingOptions { objective, buyer_rewards: Some(terms), .. },
+                    ) => StoredModel::WithBuyerRewards {
+                        language,
+                        seeded,
+                        options,
+                        objective,
+                        terms,
+                    },
                     (_, options @ TrainingOptions { objective, .. }) if !objective.is_sft() => {
                         StoredModel::WithObjective { language, seeded, options, objective }
                     }

@@ -10,7 +10,7 @@ use super::{EXAMPLE_LOSS_MAX, SHARES_PER_STEP_MAX};
 use crate::{
     Hash, Sha256,
     inclusion::{self, MerkleTree},
-    language::ObjectiveTally,
+    language::{LanguageSpec, ObjectiveTally, is_unanswered},
     sha256,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,9 @@ pub struct ShareRecord {
     pub seal: Hash,
     /// The work and the results of the examples in DPO and GRPO.
     pub tally: ObjectiveTally,
+    /// If the buyer supplies the rewards, the entry with which each example was computed, in order.
+    /// Verifiers use these entries, so it does not matter which others the buyer has signed.
+    pub rewards: Vec<u8>,
 }
 
 /// The shares from which a step's total was summed.
@@ -41,6 +44,8 @@ pub struct StepRecord {
     pub shares: Vec<ShareRecord>,
     /// The hash of the integer total.
     pub total: Hash,
+    /// The time during which a group has waited for the buyer's rewards, as the aggregator measured it.
+    pub waited_ms: u32,
 }
 
 /// One machine's work in a segment.
@@ -91,6 +96,15 @@ impl ShareRecord {
             && self.loss <= EXAMPLE_LOSS_MAX * self.examples.len() as u64
     }
 
+    /// Returns the entry of the example at a position, unless the share lacks that example or does not
+    /// have exactly one entry of this size for each of its examples.
+    #[must_use]
+    pub fn reward_entry(&self, position: u32, entry_bytes: usize) -> Option<&[u8]> {
+        let index = self.examples.binary_search(&position).ok()?;
+        (self.rewards.len() == self.examples.len() * entry_bytes)
+            .then(|| &self.rewards[index * entry_bytes..][..entry_bytes])
+    }
+
     fn hash_claim(&self, hasher: &mut Sha256) {
         hasher.update(&(self.examples.len() as u32).to_le_bytes());
         self.examples.iter().for_each(|example| hasher.update(&example.to_le_bytes()));
@@ -100,6 +114,10 @@ impl ShareRecord {
             // No share has this many examples, so a tally cannot be taken for the next share.
             hasher.update(&u32::MAX.to_le_bytes());
             hasher.update(&self.tally.to_bytes());
+        }
+        if !self.rewards.is_empty() {
+            hasher.update(&(u32::MAX - 1).to_le_bytes());
+            hasher.update(&sha256(&[&self.rewards]));
         }
     }
 }
@@ -146,6 +164,9 @@ impl StepRecord {
             share.hash_claim(&mut hasher);
             hasher.update(&share.seal);
         }
+        if self.waited_ms > 0 {
+            hasher.update(&self.waited_ms.to_le_bytes());
+        }
         hasher.finish()
     }
 
@@ -176,6 +197,30 @@ pub fn record_hash(records: &[StepRecord]) -> Hash {
     let mut hasher = Sha256::with_prefix(b"MatrixAI/PoT/segment/v1");
     records.iter().for_each(|record| hasher.update(&record.hash()));
     hasher.finish()
+}
+
+/// Returns the buyer's entries in a segment's records, in order of step and position, and the time for
+/// which the steps have waited in ms. Both are empty unless the buyer supplies the rewards. A malformed
+/// share's entries are replaced by invalid ones.
+///
+/// An unanswered group counts as the whole time limit, so an aggregator cannot leave out a group without
+/// ending the job.
+#[must_use]
+pub fn segment_rewards(spec: &LanguageSpec, records: &[StepRecord]) -> (Vec<u8>, u32) {
+    let Some(terms) = spec.options.buyer_rewards else { return (Vec::new(), 0) };
+    let (entry_bytes, mut entries, mut waited_ms) = (spec.reward_entry_bytes(), Vec::new(), 0u32);
+    let invalid = vec![u8::MAX; entry_bytes];
+    for record in records {
+        let mut by_position = BTreeMap::new();
+        for share in &record.shares {
+            let entry = |at: &u32| (*at, share.reward_entry(*at, entry_bytes).unwrap_or(&invalid));
+            by_position.extend(share.examples.iter().map(entry));
+        }
+        let has_expired = by_position.values().any(|entry| is_unanswered(entry));
+        waited_ms = waited_ms.saturating_add(if has_expired { u32::MAX } else { record.waited_ms });
+        entries.extend(by_position.into_values().flatten());
+    }
+    (entries, waited_ms.min(terms.wait_ms()))
 }
 
 /// Returns the work of every machine that has a share in a segment's records, in order of machine
@@ -263,11 +308,19 @@ mod tests {
     fn share(machine: u8, examples: &[u32]) -> ShareRecord {
         let (machine, examples) = ([machine; 20], examples.to_vec());
         let tally = ObjectiveTally::default();
-        ShareRecord { machine, examples, loss: 5, sum: [3; 32], seal: seal(&TRACE), tally }
+        ShareRecord {
+            machine,
+            examples,
+            loss: 5,
+            sum: [3; 32],
+            seal: seal(&TRACE),
+            tally,
+            rewards: Vec::new(),
+        }
     }
 
     fn step(step: u32, shares: Vec<ShareRecord>) -> StepRecord {
-        StepRecord { step, shares, total: [4; 32] }
+        StepRecord { step, shares, total: [4; 32], waited_ms: 0 }
     }
 
     fn records() -> Vec<StepRecord> {
@@ -324,6 +377,7 @@ mod tests {
         assert!(!opens(2, |(share, _)| share.sum[0] ^= 1));
         assert!(!opens(2, |(share, _)| share.loss += 1));
         assert!(!opens(2, |(share, _)| share.tally.work += 1));
+        assert!(!opens(2, |(share, _)| share.rewards.push(0)));
         // A verifier that copies the public record knows the seal, but not the trace.
         assert!(!opens(2, |(share, trace)| *trace = share.seal));
         assert!(!opening(&records, 0, &PROVER, &[]).opens(&commitment, 10, &(10..13)));

@@ -305,6 +305,7 @@ class Cluster:
 
         One of the options `budget`, `own_machines` and `here` is required. After a timeout or Ctrl-C, a job keeps
         running, and `matrixai proof make OUT --job JOB` collects it. Repeating a call with `here` resumes that training.
+        A job with reward functions waits for them, until the call is repeated with `attach` or `reward_wait` has passed.
 
         Args:
             model: The directory of a model, a GGUF file, or a Hugging Face model name.

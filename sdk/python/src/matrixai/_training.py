@@ -8,12 +8,13 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict, cast
 
-from . import _infer_options, _tables, _tracking
+from . import _infer_options, _rewards, _tables, _tracking
 from ._answers import InputSummary, Verification, input_of, verification_of
 from ._errors import UsageError
 from ._job import Job
 from ._options import FilePath, Money, location
 from ._program import Program
+from ._rewards import Reward
 
 Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]] | _tables.Table
 """A data file, directory, pattern or `hf://datasets/` URL, or rows, such as a list of dictionaries, a DataFrame or a data set of the `datasets` library."""
@@ -52,8 +53,14 @@ class TrainingOptions(TypedDict, total=False):
     objective: Literal["sft", "dpo", "grpo"]
     """By default, "grpo" with a reward, "dpo" if the data has chosen and rejected answers, and otherwise "sft"."""
     beta: float
-    reward: FilePath | Sequence[FilePath]
-    """One or several rewards, such as "number", "0.2:length" or the path of a WASI program."""
+    reward: Reward | Sequence[Reward]
+    """One or several rewards, such as "number", the path of a program, or a function, which runs in this process."""
+    reward_weights: Sequence[float]
+    """The weight of each reward. By default all are 1."""
+    reward_wait: int | str
+    """The longest time, in seconds or as in "20m", for which machines wait for functions between two checkpoints."""
+    attach: str
+    """The id of a running job whose reward functions this call supplies again, instead of submitting a job."""
     group: int
     max_tokens: int
     reward_fuel: int
@@ -140,6 +147,7 @@ def run(
     """Runs `matrixai train` until the model is saved."""
     plain: dict[str, Any] = dict(options)
     rewards, targets = plain.pop("reward", None) or [], plain.get("targets")
+    weights = plain.pop("reward_weights", None)
     if targets is not None and not isinstance(targets, str):
         plain["targets"] = ",".join(targets)
     callback = plain.pop("callback", None)
@@ -148,15 +156,16 @@ def run(
         raise UsageError('columns must be a dictionary, such as {"prompt": "task"}')
     args = _infer_options.arguments(plain, TrainingOptions)
     args += [f"--column={part}={name}" for part, name in columns.items()]
-    for reward in rewards if isinstance(rewards, list | tuple) else [rewards]:
-        if not isinstance(reward, str | os.PathLike):
-            raise UsageError(f"a reward must be a name or a path, not {type(reward).__name__}: put code into a script")
-        args.append(f"--reward={reward}")
     if not options.get("here"):
         if not _infer_options.names_machines(cast("_infer_options.MachineOptions", options)):
             raise UsageError("a training needs machines: pass budget, own_machines=True or here=True")
         args.append("--yes")
-    with _data_file(data) as path, _tracking.forwarded(callback) as (tracking, deliver):
+    with (
+        _rewards.arguments(rewards, weights) as reward_args,
+        _data_file(data) as path,
+        _tracking.forwarded(callback) as (tracking, deliver),
+    ):
+        args += reward_args
         command = ["train", f"--model={os.fspath(model)}", f"--data={path}", f"--out={out}", *args]
         value = program.ask(*command, *tracking, timeout_s=timeout, remarks=True, grace_s=_GRACE_S, on_wait=deliver)
     objective, escrow = value.get("objective", {}), value.get("escrow", {})

@@ -14,6 +14,7 @@ pub(super) mod files;
 mod foreground;
 mod gradients;
 mod link;
+mod rewards;
 
 use super::{store::ledger_job, trainer::ModelHandle};
 use crate::{
@@ -41,6 +42,10 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Takes part in a job's steps until the lease is withdrawn.
 pub(in crate::run) async fn train(job: &Job, task: &Steps) -> Result<(), Failure> {
+    let language = task.context.spec.language();
+    if job.cipher.has_key() && language.is_some_and(|of| of.options.buyer_rewards.is_some()) {
+        return Err(Failure::Rejected("an encrypted job cannot send its completions to its buyer"));
+    }
     let trainer = ModelHandle::acquire(job, &task.context).await?;
     let complaints = link::Complaints::new(job, task);
     let mut start = (task.round, task.start);

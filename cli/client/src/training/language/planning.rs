@@ -29,7 +29,7 @@ use crate::{
 };
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::{
-    language::{MARKED_ANSWERS_RULES_VERSION, Precision},
+    language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION, Precision},
     spec::TrainingSpec,
 };
 use std::sync::LazyLock;
@@ -192,8 +192,17 @@ impl LanguageJob {
     ///
     /// # Errors
     /// Fails for int8, recomputation, DPO and GRPO before rules version 6, and for the reward `number`
-    /// before version 7.
+    /// and the buyer's own rewards before version 7.
     pub fn check_options(&self, rules_version: u32) -> Result<()> {
+        if self.language().options.buyer_rewards.is_some()
+            && rules_version < BUYER_REWARDS_RULES_VERSION
+        {
+            return Err(Error::refused(format!(
+                "rewards that run on your computer need rules version {BUYER_REWARDS_RULES_VERSION}, \
+                 but the cluster runs version {rules_version}"
+            ))
+            .with_hint(": train with --here, or ask the operator to upgrade the cluster"));
+        }
         let lacks_only_number = OPTIONS_RULES_VERSION..MARKED_ANSWERS_RULES_VERSION;
         if self.needs_marked_answers() && lacks_only_number.contains(&rules_version) {
             return Err(Error::refused(format!(
@@ -300,7 +309,7 @@ impl LanguageJob {
             .map(|index| self.tokens.example(index).ids.len())
             .collect();
         StepPlanner::new(spec?, (work, &lengths), options.machines, options.link_mbit)
-            .map(|planner| planner.relaying(!options.trust.is_empty()))
+            .map(|planner| planner.relaying(!options.trust.is_empty()).waiting(self.waiting_s()))
     }
 }
 

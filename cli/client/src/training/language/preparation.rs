@@ -56,6 +56,8 @@ pub struct LanguageJob {
     pub(super) is_raw: bool,
     /// The fuel that the plan expects the reward programs to use for one prompt, which the trial sets.
     pub(super) expected_fuel: u64,
+    /// The time in seconds that the rewards have taken for one prompt in the trial.
+    pub(super) scoring_s: f64,
     pub(super) tokens: TokenDataset,
     pub(super) shards: Option<ShardStore>,
     /// The local paths of the spec's `buyers_files`, in the same order.
@@ -176,6 +178,7 @@ impl LanguageJob {
             recompute: options.recompute.unwrap_or(false),
             objective,
             sharded: tokens.is_sharded(),
+            buyer_rewards: None,
         };
         if !objective.is_sft() {
             // The answers of one example have the same positions, so it can exceed the model's context.
@@ -229,6 +232,7 @@ impl LanguageJob {
             is_raw: options.raw,
             may_recompute: options.recompute.is_none(),
             expected_fuel: 0,
+            scoring_s: 0.0,
             tokens,
             shards,
             initial_weights,

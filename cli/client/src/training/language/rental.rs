@@ -70,8 +70,9 @@ impl RentalPlan {
         let Choice { proposal, reason, predicted } = choice;
         let expected_s = proposal.expected.seconds as u64;
         let worst_s = expected_s.max(proposal.worst_s as u64);
+        let usual_s = worst_s.saturating_mul(DURATION_FACTOR).max(RENTAL_S_MIN);
         let mut duration_s =
-            limits.duration_s.unwrap_or(worst_s.saturating_mul(DURATION_FACTOR).max(RENTAL_S_MIN));
+            limits.duration_s.unwrap_or(usual_s.saturating_add(reward_wait_s(&proposal.spec)));
         if let Some(total) = limits.total {
             let needed = proposal.total_needed(limits);
             if total < needed {
@@ -133,7 +134,9 @@ impl RentalPlan {
             machines: selection.machines,
             price_limit: "0".to_owned(),
             total_limit: "0".to_owned(),
-            duration_s: options.duration_s.unwrap_or(duration_s),
+            duration_s: options
+                .duration_s
+                .unwrap_or(duration_s.saturating_add(reward_wait_s(&spec))),
             start_deadline_s: in_house::WAIT_S,
             query: all_of(&[query, &format!("speed.fgemm >= {required_speed}")]),
         };
@@ -317,6 +320,12 @@ impl RentalPlan {
     pub fn replayed_segments(&self) -> u64 {
         if self.spec.sync.is_step() { self.spec.segments() } else { replayed_segments(&self.spec) }
     }
+}
+
+/// Returns the time in seconds for which a job may wait for its buyer's rewards before it ends.
+fn reward_wait_s(spec: &TrainingSpec) -> u64 {
+    let terms = spec.language().and_then(|language| language.options.buyer_rewards);
+    terms.map_or(0, |terms| terms.wait_s.into())
 }
 
 /// Formats an amount rounded up to two significant digits, which is the precision of an estimate.

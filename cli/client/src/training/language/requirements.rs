@@ -44,6 +44,8 @@ pub(super) enum Requirement {
     Version(String),
     /// The worker takes part in refereed disputes. The planner drops this if it cannot be met.
     Disputes,
+    /// The worker trains with the buyer's rewards, which is the only condition on its version then.
+    BuyerRewards,
     /// The worker has the reward `number`. The ledger cannot see a job's rewards, so the order states
     /// this. The order also selects the verifiers, because GRPO is step-synchronous.
     MarkedAnswers,
@@ -72,7 +74,10 @@ impl Requirement {
         all.extend(verifiers.map(|query| Self::Verifier(query.to_owned())));
         all.extend(language.needs_current_workers().then_some(Self::DecoderFeatures));
         all.extend(spec.sync.is_step().then_some(Self::StepSync));
-        all.extend(needs.condition().filter(|_| is_current).map(Self::Version));
+        all.extend(match needs.has_buyer_rewards {
+            true => Some(Self::BuyerRewards),
+            false => needs.condition().filter(|_| is_current).map(Self::Version),
+        });
         Ok(all)
     }
 
@@ -92,6 +97,7 @@ impl Requirement {
                 | Self::Fma
                 | Self::StepSync
                 | Self::DecoderFeatures
+                | Self::BuyerRewards
                 | Self::Version(_)
                 | Self::Duration(_)
         )
@@ -123,6 +129,7 @@ impl Requirement {
             Self::Version(condition) => condition.clone(),
             Self::Disputes => market::PLAYS_DISPUTES.to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
+            Self::BuyerRewards => "buyer_rewards == \"yes\"".to_owned(),
             Self::MarkedAnswers => "marked_answers == \"yes\"".to_owned(),
         }
     }
@@ -216,6 +223,10 @@ impl Requirement {
             Self::Disputes => {
                 format!("the job needs workers that take part in disputes; {too_few}")
             }
+            Self::BuyerRewards => format!(
+                "rewards that run on your computer need workers of a version that supports them; \
+                 {too_few}"
+            ),
             Self::MarkedAnswers => format!(
                 "--reward number needs workers of a version that supports it, unlike --reward \
                  last-number; {too_few}"

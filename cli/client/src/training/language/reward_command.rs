@@ -1,4 +1,4 @@
-//! Runs a reward that is a native command, in a training on this machine.
+//! Runs a reward that is a native command, on the buyer's computer.
 
 use matrixai_rewards::CommandRunner;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-/// The time within which a command must score one group.
-const TIME_LIMIT: Duration = Duration::from_secs(300);
+/// The time within which a command or a function must score one group.
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// The amount of a command's output that is kept.
-const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+pub(super) const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the runner of commands in a working directory.
 pub(super) fn runner(directory: PathBuf) -> CommandRunner {

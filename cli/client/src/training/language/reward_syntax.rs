@@ -14,6 +14,10 @@ pub(super) enum RewardSource<'a> {
     Length(&'a str),
     Module(&'a str),
     Script(&'a str),
+    /// The path of a Python file and the name of a function, joined by a colon.
+    Function(&'a str),
+    /// The path of a Unix socket, at which a Python process serves a function.
+    Socket(&'a str),
     Command(&'a str),
 }
 
@@ -32,8 +36,12 @@ pub(super) fn parse(text: &str) -> (f64, Option<RewardSource<'_>>) {
         ("schema", Some(path)) => RewardSource::Schema(path),
         ("length", tokens) => RewardSource::Length(tokens.unwrap_or("0")),
         ("command", Some(command)) => RewardSource::Command(command),
+        ("socket", Some(path)) => RewardSource::Socket(path),
         _ if rest.ends_with(".wasm") => RewardSource::Module(rest),
         _ if rest.ends_with(".py") => RewardSource::Script(rest),
+        _ if rest.rsplit_once(':').is_some_and(|(path, _)| path.ends_with(".py")) => {
+            RewardSource::Function(rest)
+        }
         _ => return (weight, None),
     };
     (weight, Some(source))
@@ -43,7 +51,10 @@ pub(super) fn parse(text: &str) -> (f64, Option<RewardSource<'_>>) {
 pub(super) fn relative_to(text: &str, directory: &Path) -> String {
     match parse(text).1 {
         Some(
-            RewardSource::Schema(path) | RewardSource::Module(path) | RewardSource::Script(path),
+            RewardSource::Schema(path)
+            | RewardSource::Module(path)
+            | RewardSource::Script(path)
+            | RewardSource::Function(path),
         ) => {
             format!("{}{}", &text[..text.len() - path.len()], directory.join(path).display())
         }
@@ -61,6 +72,7 @@ mod tests {
         assert_eq!(parse("-0.5:regex:a.py"), (-0.5, Some(RewardSource::Regex("a.py"))));
         assert_eq!(parse("2:length"), (2.0, Some(RewardSource::Length("0"))));
         assert_eq!(parse("exact:1").1, None);
+        assert_eq!(parse("2:a.py:score"), (2.0, Some(RewardSource::Function("a.py:score"))));
         let resolved = ["2:schema:a.json", "r.wasm", "regex:a.wasm"]
             .map(|of| relative_to(of, Path::new("jobs")));
         assert_eq!(resolved, ["2:schema:jobs/a.json", "jobs/r.wasm", "regex:a.wasm"]);

@@ -12,6 +12,7 @@ use matrixai_protocol::{
     sha256,
 };
 use matrixai_rewards::{CompletionText, ONE_E6};
+use std::time::Instant;
 
 /// The number of prompts in a trial, and the most completions of each.
 const PROMPTS: usize = 4;
@@ -33,7 +34,7 @@ pub(super) fn can_sample(decoder: &Decoder, settings: GroupSettings) -> bool {
 impl LanguageJob {
     /// Returns the lines of the summary that describe the trial, or none for another objective. Without
     /// the model, the rewards get fixed texts, which still shows whether they work. The trial also sets
-    /// the fuel that the plan expects.
+    /// the fuel and the time that the plan expects.
     ///
     /// # Errors
     /// Fails if the model cannot be loaded, or if the rewards fail for every prompt.
@@ -46,7 +47,7 @@ impl LanguageJob {
         let prompts = PROMPTS.min(tokens.training_len());
         let prompt = |index: usize| {
             let seed = sha256(&[b"MatrixAI/trial/v1", &(index as u64).to_le_bytes()]);
-            ObjectiveExample { example: tokens.example(index), index, seed }
+            ObjectiveExample { example: tokens.example(index), index, seed, buyer: None }
         };
         let prompts: Vec<_> =
             (0..prompts).map(|number| prompt(number * tokens.training_len() / prompts)).collect();
@@ -66,9 +67,13 @@ impl LanguageJob {
             prompts.iter().map(|prompt| fixed_texts(data, prompt.index)).collect()
         };
         let (mut scored, mut failures, mut fuel) = (Vec::new(), Vec::new(), 0u64);
+        let mut times_s = Vec::new();
         for (prompt, texts) in prompts.iter().zip(&groups) {
+            let start = Instant::now();
             let scores = data.score((prompt.index, prompt.seed), texts, settings, &mut || true);
             let scores = scores.map_err(|error| Error::local("try the rewards", error))?;
+            let scale = f64::from(settings.group) / texts.len().max(1) as f64;
+            times_s.push(start.elapsed().as_secs_f64() * scale);
             fuel = fuel.max(scores.fuel * u64::from(settings.group) / texts.len().max(1) as u64);
             match scores.rewards_e6 {
                 Ok(rewards_e6) => scored.push(rewards_e6),
@@ -96,6 +101,9 @@ impl LanguageJob {
             fuel = fuel.max(scores.map_or(settings.fuel, |of| of.fuel));
         }
         self.expected_fuel = fuel.min(settings.fuel);
+        // The first call may import modules or load a model.
+        let later_s = &times_s[usize::from(times_s.len() > 1)..];
+        self.scoring_s = later_s.iter().sum::<f64>() / later_s.len().max(1) as f64;
         Ok(describe(&scored, &failures, samples.then(|| groups[0][0].text.as_str())))
     }
 }
@@ -106,6 +114,7 @@ fn largest_group(texts: &[CompletionText], settings: GroupSettings) -> Vec<Compl
     let characters = settings.max_tokens as usize * TOKEN_BYTES;
     let lengthened = |of: &CompletionText| CompletionText {
         text: of.text.chars().chain([' ']).cycle().take(characters).collect(),
+        ids: of.ids.iter().copied().cycle().take(settings.max_tokens as usize).collect(),
         tokens: settings.max_tokens,
         finished: of.finished,
     };
@@ -118,6 +127,7 @@ fn fixed_texts(data: &RewardData, index: usize) -> Vec<CompletionText> {
         [record.answers.first().copied().unwrap_or("42"), record.title, "I do not know.", ""];
     let completion = |text: &str| CompletionText {
         text: text.to_owned(),
+        ids: vec![0; text.len().div_ceil(TOKEN_BYTES) + 1],
         tokens: text.len().div_ceil(TOKEN_BYTES) as u32,
         finished: true,
     };

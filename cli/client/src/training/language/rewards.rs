@@ -2,42 +2,70 @@
 
 use super::{
     reward_command,
+    reward_function::{FunctionSource, RewardFunction},
     reward_syntax::{self, RewardSource},
 };
 use crate::{Error, Result, text, training::InputReader};
-use matrixai_rewards::{ONE_E6, RewardError, RewardRule, Rewards, WeightedReward};
+use matrixai_rewards::{CommandRunner, ONE_E6, RewardError, RewardRule, Rewards, WeightedReward};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The maximum size of a reward's schema or module.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
+/// The Python functions among the rewards, by the texts of their rules.
+type Functions = BTreeMap<String, RewardFunction>;
+
 /// Compiles the values of `--reward`.
 pub(super) fn load(options: &[String], reader: &InputReader) -> Result<Rewards> {
+    let mut functions = Functions::new();
     let weighted = |option: &String| {
         let (weight, source) = reward_syntax::parse(option);
-        let rule = rule(source, reader)
+        let rule = rule(source, reader, &mut functions)
             .map_err(|error| error.context(format_args!("--reward {option}")))?;
         Ok(WeightedReward { weight_e6: (weight * ONE_E6 as f64).round() as i64, rule })
     };
-    let runner = reward_command::runner(reader.resolve("."));
-    Rewards::new(options.iter().map(weighted).collect::<Result<_>>()?, Some(&runner)).map_err(
-        |error| {
-            Error::usage(match error {
-                RewardError::Invalid { index, reason } => {
-                    format!("--reward {}: {reason}", options[index])
-                }
-                other => other.to_string(),
-            })
-        },
-    )
+    let list = options.iter().map(weighted).collect::<Result<_>>()?;
+    let shell = reward_command::runner(reader.resolve("."));
+    let runner: CommandRunner = Arc::new(move |name, input| match functions.get(name) {
+        Some(function) => function.call(input),
+        None => shell(name, input),
+    });
+    Rewards::new(list, Some(&runner)).map_err(|error| {
+        Error::usage(match error {
+            RewardError::Invalid { index, reason } => {
+                format!("--reward {}: {reason}", options[index])
+            }
+            other => other.to_string(),
+        })
+    })
 }
 
-fn rule(source: Option<RewardSource<'_>>, reader: &InputReader) -> Result<RewardRule> {
+fn rule(
+    source: Option<RewardSource<'_>>,
+    reader: &InputReader,
+    functions: &mut Functions,
+) -> Result<RewardRule> {
     let Some(source) = source else {
         return Err(Error::usage(
             "a reward is exact, number, last-number, json, length, length:TOKENS, regex:PATTERN, \
-             schema:FILE or FILE.wasm, or with --here also FILE.py or command:COMMAND",
+             schema:FILE, FILE.wasm, FILE.py, FILE.py:FUNCTION or command:COMMAND",
         ));
     };
+    let mut function = |source: FunctionSource| {
+        let Some((function, identity)) = RewardFunction::open(source).map_err(Error::usage)? else {
+            return Ok::<_, Error>(None);
+        };
+        // The number distinguishes closures that have the same code.
+        let name = format!("function {}: {identity}", functions.len());
+        functions.insert(name.clone(), function);
+        Ok(Some(RewardRule::Function(name)))
+    };
+    let in_file = |path: &str, name: &str| {
+        text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?;
+        let (directory, path, name) = (reader.resolve("."), path.to_owned(), name.to_owned());
+        Ok::<_, Error>(FunctionSource::File { directory, path, name })
+    };
+    let missing = || Error::usage("it is not a Python function");
     Ok(match source {
         RewardSource::Exact => RewardRule::Exact,
         RewardSource::Number => RewardRule::Number,
@@ -55,16 +83,31 @@ fn rule(source: Option<RewardSource<'_>>, reader: &InputReader) -> Result<Reward
         RewardSource::Module(path) => {
             RewardRule::Module(text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?)
         }
-        RewardSource::Script(_) | RewardSource::Command(_) if !reader.allows_native_rewards => {
+        RewardSource::Script(_)
+        | RewardSource::Function(_)
+        | RewardSource::Socket(_)
+        | RewardSource::Command(_)
+            if !reader.allows_native_rewards =>
+        {
             return Err(Error::usage(
-                "other machines cannot verify a native command: train with --here, or compile the \
-                 reward to WebAssembly",
+                "this reward would run on your computer, which a job file or a training in stages \
+                 cannot do: use `matrixai train` without --stages, or compile the reward to WebAssembly",
             ));
         }
-        RewardSource::Script(path) => {
-            text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?;
-            let path = shlex::try_quote(path).map_err(|error| Error::usage(error.to_string()))?;
-            native(&format!("python3 {path}"), reader)
+        RewardSource::Script(path) => match function(in_file(path, "")?)? {
+            Some(rule) => rule,
+            None => {
+                let path =
+                    shlex::try_quote(path).map_err(|error| Error::usage(error.to_string()))?;
+                native(&format!("python3 {path}"), reader)
+            }
+        },
+        RewardSource::Function(text) => {
+            let (path, name) = text.rsplit_once(':').ok_or_else(missing)?;
+            function(in_file(path, name)?)?.ok_or_else(missing)?
+        }
+        RewardSource::Socket(path) => {
+            function(FunctionSource::Socket(reader.resolve(path)))?.ok_or_else(missing)?
         }
         RewardSource::Command(command) => native(command, reader),
     })

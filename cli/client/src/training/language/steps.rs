@@ -56,6 +56,8 @@ pub(super) struct StepPlanner<'a> {
     link_mbit: Option<u32>,
     /// Whether the job is encrypted, so that each member receives the others' shares instead of their total.
     is_relayed: bool,
+    /// The time in seconds for which a step waits for the buyer's rewards.
+    waiting_s: f64,
 }
 
 /// The mean outcome of dealing the sampled batches to the members.
@@ -89,7 +91,7 @@ impl<'a> StepPlanner<'a> {
             )));
         }
         let batches = sample_batches(&work, lengths, spec.batch as usize);
-        let planner = Self { spec, work, batches, link_mbit, is_relayed: false };
+        let planner = Self { spec, work, batches, link_mbit, is_relayed: false, waiting_s: 0.0 };
         planner.segmented(f64::INFINITY, 1).validate().map_err(|error| {
             Error::usage(format!("a cluster cannot run this training: {error}"))
         })?;
@@ -146,6 +148,10 @@ impl<'a> StepPlanner<'a> {
         Self { is_relayed, ..self }
     }
 
+    pub(super) fn waiting(self, waiting_s: f64) -> Self {
+        Self { waiting_s, ..self }
+    }
+
     /// Returns the time that a machine needs to transfer `bits` while `machines` machines do so.
     fn transfer_s(&self, machine: &Candidate, bits: f64, machines: usize) -> f64 {
         let mbit = link_mbit(machine, self.link_mbit).min(AGGREGATOR_LINK_MBIT / machines as f64);
@@ -191,6 +197,9 @@ impl<'a> StepPlanner<'a> {
         // The aggregator decodes every share and encodes the total.
         let shares = members.len().min(self.spec.batch as usize);
         step.seconds += CODING_S * parameters * (shares + 1) as f64;
+        // The buyer scores one group at a time, and every member is paid for that time.
+        step.seconds += self.waiting_s;
+        step.computing_s.iter_mut().for_each(|seconds| *seconds += self.waiting_s);
         step
     }
 

@@ -47,6 +47,7 @@ pub(crate) fn machine(name: &str, price: &str) -> Machine {
         training_options: true,
         storage: true,
         marked_answers: true,
+        buyer_rewards: true,
         ..Default::default()
     };
     let speed = v1::Speed { kernel: "fgemm".to_owned(), samples: 5, ..Default::default() };
@@ -214,6 +215,7 @@ impl AttributeSource for Machine {
             TextAttribute::TrainingOptions => yes_or_no(features.training_options),
             TextAttribute::Storage => yes_or_no(features.storage),
             TextAttribute::MarkedAnswers => yes_or_no(features.marked_answers),
+            TextAttribute::BuyerRewards => yes_or_no(features.buyer_rewards),
             other => panic!("the fake machines have no attribute `{}`", other.name()),
         };
         (!text.is_empty()).then_some(text.into())

@@ -154,6 +154,8 @@ attributes! {
         MarkedAnswers = "marked_answers",
         /// Whether the worker supports delegated keys: `yes` or `no`.
         DelegatedKeys = "delegated_keys",
+        /// Whether the worker trains with rewards that the job's buyer signs: `yes` or `no`.
+        BuyerRewards = "buyer_rewards",
     }
 }
 

@@ -66,6 +66,7 @@ fn records(world: &World, job: JobId, segment: Option<u32>) -> Vec<StepRecord> {
     let row = world.state.job(job).filter(|row| row.spec.sync.is_step());
     let Some((row, segment)) = row.zip(segment) else { return Vec::new() };
     let share = row.members.first().map(|member| ShareRecord {
+        rewards: Vec::new(),
         machine: member.machine.0,
         examples: (0..BATCH).collect(),
         loss: 1,
@@ -73,7 +74,12 @@ fn records(world: &World, job: JobId, segment: Option<u32>) -> Vec<StepRecord> {
         seal: steps::seal(&TRACE),
         tally: Default::default(),
     });
-    let record = |step| StepRecord { step, shares: Vec::from_iter(share.clone()), total: [1; 32] };
+    let record = |step| StepRecord {
+        step,
+        shares: Vec::from_iter(share.clone()),
+        total: [1; 32],
+        waited_ms: 0,
+    };
     row.spec.steps_of(segment).map(record).collect()
 }
 

@@ -12,7 +12,11 @@ use matrixai_gradients::BlockCodec;
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_language::{
     rounds::run::{BatchSampler, TrainingRun},
-    steps::{self, checkpoint, share::Share},
+    steps::{
+        self, checkpoint,
+        recorded_rewards::{RecordedRewards, append_to_excerpt},
+        share::Share,
+    },
     transformer::{ActivationTurns, Transformer},
 };
 use matrixai_proto::v1;
@@ -21,7 +25,7 @@ use matrixai_protocol::{
     language::LanguageSpec,
     steps::{
         ShareRecord, StepRecord, checked_steps, contributions, fingerprint, opening, record_hash,
-        tallied_contributions,
+        segment_rewards, tallied_contributions,
     },
 };
 use std::{collections::BTreeMap, convert::Infallible};
@@ -140,21 +144,23 @@ impl Background<'_> {
         let records =
             round.checked_sub(1).map_or(Ok(Vec::new()), |segment| self.records(segment))?;
         let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
-        let (reading, excerpt) =
-            match checkpoint::evaluate(run, self.model, (&weights, &losses), throttle)? {
-                Some(evaluation) => evaluation,
-                None => {
-                    let before = round.saturating_sub(1);
-                    hashes = self.checkpoints[&before];
-                    let previous = board.files.read_checkpoint(before, &hashes)?.weights;
-                    checkpoint::evaluate_after_divergence(
-                        run,
-                        self.model,
-                        (round, &previous),
-                        throttle,
-                    )?
-                }
-            };
+        let evaluation = match checkpoint::evaluate(run, self.model, (&weights, &losses), throttle)?
+        {
+            Some(evaluation) => evaluation,
+            None => {
+                let before = round.saturating_sub(1);
+                hashes = self.checkpoints[&before];
+                let previous = board.files.read_checkpoint(before, &hashes)?.weights;
+                checkpoint::evaluate_after_divergence(
+                    run,
+                    self.model,
+                    (round, &previous),
+                    throttle,
+                )?
+            }
+        };
+        let (entries, waited_ms) = segment_rewards(run.language, &records);
+        let (reading, excerpt) = append_to_excerpt(evaluation, (&entries, waited_ms));
         let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
         let mut work = BTreeMap::new();
         for record in &records {
@@ -215,6 +221,9 @@ impl Background<'_> {
             round: task.round,
             ..Default::default()
         };
+        let (entries, _) = segment_rewards(self.run.language, &records);
+        let rewards = RecordedRewards::new(&board.context, task.round, &entries);
+        let mut sampler = self.run.with_buyer_rewards(&rewards).sampler();
         // A fingerprint is linear in the gradient, so its key is as secret as the job.
         let key = board.cipher.mask().apply(task.rho);
         for (index, record) in needed.enumerate() {
@@ -222,10 +231,13 @@ impl Background<'_> {
             if is_checked {
                 let mut recomputed = Vec::new();
                 for claimed in record.shares_of(&task.prover) {
-                    self.recompute(step, claimed, &mut share, throttle)?;
+                    self.recompute((step, &mut sampler), claimed, &mut share, throttle)?;
                     let part = fingerprint(&key, step, share.sums(), share.loss());
                     report.shares_fingerprint = report.shares_fingerprint.wrapping_add(part);
-                    let (own, trace) = share.record(task.prover, codec.hash(share.sums()));
+                    let (mut own, trace) = share.record(task.prover, codec.hash(share.sums()));
+                    // The entries are inputs, but an invalid one must not open the commitment.
+                    own.rewards.clone_from(&claimed.rewards);
+                    own.rewards.extend(rewards.take_invalid().then_some(0));
                     recomputed.push((board.masked(own), trace));
                 }
                 report.openings.push((&opening(&records, index, &task.prover, &recomputed)).into());
@@ -250,12 +262,12 @@ impl Background<'_> {
     /// Computes the examples of another member's share into `share`.
     fn recompute(
         &mut self,
-        step: u32,
+        (step, sampler): (u32, &mut BatchSampler<'_>),
         claimed: &ShareRecord,
         share: &mut Share,
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let batch = self.sampler.try_batch(step.into(), 0)?;
+        let batch = sampler.try_batch(step.into(), 0)?;
         share.restart(self.board.digest_salt(&claimed.machine, step));
         for &example in &claimed.examples {
             share.add_deferred(self.model, batch.placed(example), throttle)?;

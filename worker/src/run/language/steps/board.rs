@@ -17,6 +17,7 @@ use prost::Message as _;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -63,6 +64,8 @@ pub(super) struct Connection {
     pub(super) sender: mpsc::UnboundedSender<v1::MemberMessage>,
     /// The newest deal on this stream.
     pub(super) deal: Option<v1::ExampleDeal>,
+    /// The newest of the buyer's rewards on this stream.
+    pub(super) rewards: Option<v1::GroupRewards>,
 }
 
 #[derive(Debug, Default)]
@@ -206,6 +209,17 @@ impl Board {
                 }
             }
         })
+    }
+
+    /// Blocks until `ready` returns a value, or until the time has passed.
+    pub(super) fn wait_at_most<T>(
+        &self,
+        time: Duration,
+        ready: impl Fn(&BoardState) -> Option<T>,
+    ) -> Option<T> {
+        let waited =
+            self.changed.wait_timeout_while(self.lock(), time, |state| ready(state).is_none());
+        ready(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
     /// Queues a check. A closed board drops it.

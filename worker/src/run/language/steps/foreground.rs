@@ -1,7 +1,10 @@
 //! The thread on which the other members wait: it applies each step's total, and computes the
 //! examples that the aggregator deals to this member.
 
-use super::board::{Board, BoardState, Interruption};
+use super::{
+    board::{Board, BoardState, Interruption},
+    rewards::RewardRequests,
+};
 use crate::{run::failure::Failure, throttle::Pacer};
 use matrixai_gradients::{BLOCK_VALUES, BlockCodec, block_count, gradient_hash};
 use matrixai_kernels::{Stopped, Throttle};
@@ -60,6 +63,7 @@ struct Foreground<'a> {
     position: Position,
     share: Share,
     codec: BlockCodec,
+    rewards: &'a RewardRequests<'a>,
 }
 
 /// A throttle that also cancels an example that is no longer needed.
@@ -145,6 +149,8 @@ pub(super) fn run(
     model: &mut Transformer,
     pacer: &mut Pacer<'_>,
 ) -> Result<Infallible, Interruption> {
+    let rewards = &RewardRequests::new(board);
+    let run = &run.with_buyer_rewards(rewards);
     let (step, mut sampler) = (run.spec.steps_before(board.first_round), run.sampler());
     let mut thread = Foreground {
         board,
@@ -154,6 +160,7 @@ pub(super) fn run(
         position: Position { step, ..Position::default() },
         share: Share::new(model.parameters()),
         codec: BlockCodec::default(),
+        rewards,
     };
     loop {
         let work = board.wait(pacer, |state| {
@@ -166,6 +173,11 @@ pub(super) fn run(
             NextWork::Announce(connection) => thread.announce(connection),
             NextWork::Compute { turn, example, last } => {
                 thread.compute(model, (turn, example, last), pacer)?;
+                if rewards.has_invalid() {
+                    return Err(Interruption::BadAggregator(
+                        "the buyer has not signed the rewards",
+                    ));
+                }
             }
             NextWork::Send(turn) => thread.send(turn, model)?,
         }
@@ -302,8 +314,9 @@ impl Foreground<'_> {
         model: &Transformer,
     ) {
         let (hashes, copies): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
-        let share =
+        let mut share =
             self.board.masked(self.share.record(self.board.machine, gradient_hash(&hashes)).0);
+        share.rewards = self.rewards.entries_of(&share.examples);
         // The samples are text, which the aggregator would show to the job's readers.
         let report = model.sampling_report().filter(|_| !self.board.cipher.has_key());
         let samples = report.iter().flat_map(|of| &of.samples).map(wire_sample).collect();
@@ -355,7 +368,7 @@ mod tests {
     fn dealt(connection: u64, generation: u32, examples: &[u32]) -> BoardState {
         let deal = Some(v1::ExampleDeal { step: 0, generation, examples: examples.to_vec() });
         let sender = tokio::sync::mpsc::unbounded_channel().0;
-        let connection = Some(Connection { number: connection, sender, deal });
+        let connection = Some(Connection { number: connection, sender, deal, rewards: None });
         BoardState { connection, ..BoardState::default() }
     }
 

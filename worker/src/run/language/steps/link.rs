@@ -170,8 +170,12 @@ async fn receive(
                 return Err(Interruption::Diverged);
             }
             Received::Attached(_) => {
-                let connection =
-                    Connection { number, sender: exchange.outgoing.clone(), deal: None };
+                let connection = Connection {
+                    number,
+                    sender: exchange.outgoing.clone(),
+                    deal: None,
+                    rewards: None,
+                };
                 board.update(|state| state.connection = Some(connection));
             }
             Received::Deal(deal) => {
@@ -187,6 +191,11 @@ async fn receive(
                     }
                 });
             }
+            Received::Rewards(rewards) => board.update(|state| {
+                if let Some(connection) = &mut state.connection {
+                    connection.rewards = Some(rewards);
+                }
+            }),
             Received::Completed(step) => receive_total(board, &mut exchange, step).await?,
             Received::Block(_) => return Err(Interruption::BadAggregator("a block has no step")),
             Received::Restore(request) => restore(board, &exchange, request.first).await?,

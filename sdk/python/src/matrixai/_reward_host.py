@@ -1,0 +1,176 @@
+"""Calls a reward function with TRL's signature on behalf of the `matrixai` program.
+
+The program embeds this file and runs it with `python3 -c SOURCE FILE NAME`, so it may import only the standard library.
+
+Each message is one line of JSON. The host first sends an array with a text that identifies the function, or an empty
+array if the file is a script. It then answers each group with an array of numbers. In place of either array, a string
+gives the reason for a failure.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import importlib.util
+import inspect
+import json
+import math
+import os
+import select
+import socket
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+_PROMPT_COLUMNS = ("prompt", "messages", "question", "problem", "instruction", "text")
+_REWARD_MAX = 1000
+_REASON_CHARACTERS_MAX = 500
+
+
+def serve(function: Callable[..., Any], identity: str, connection: socket.socket) -> None:
+    """Answers groups until the connection ends."""
+    accepted, loop = _accepted_keywords(function), None
+    _send(connection, [identity])
+    try:
+        with connection.makefile("rb") as requests:
+            for line in requests:
+                try:
+                    arguments = _arguments(json.loads(line))
+                    result = function(**{name: of for name, of in arguments.items() if accepted is None or name in accepted})
+                    if inspect.isawaitable(result):
+                        import asyncio
+
+                        # Clients of judging models stay bound to the loop on which they were first used.
+                        loop = loop or asyncio.new_event_loop()
+                        result = loop.run_until_complete(result)
+                    reply: Any = _numbers(result, len(arguments["completions"]))
+                except (Exception, SystemExit) as error:  # noqa: BLE001 (the user's code may raise anything)
+                    reply = _reason(error)
+                _send(connection, reply)
+    finally:
+        if loop is not None:
+            loop.close()
+
+
+def _send(connection: socket.socket, message: Any) -> None:
+    connection.sendall(json.dumps(message).encode() + b"\n")
+
+
+def _accepted_keywords(function: Callable[..., Any]) -> set[str] | None:
+    """Returns the names of the function's parameters, or None if it takes any keyword."""
+    try:
+        parameters = inspect.signature(function).parameters
+    except ValueError:
+        return None
+    return None if any(of.kind is of.VAR_KEYWORD for of in parameters.values()) else set(parameters)
+
+
+def _arguments(group: dict[str, Any]) -> dict[str, Any]:
+    """Returns the keyword arguments that TRL's GRPOTrainer passes to a reward function."""
+    row, texts = group["example"], group["completions"]
+    prompt = next((row[name] for name in _PROMPT_COLUMNS if row.get(name) is not None), "")
+    if isinstance(prompt, list):
+        texts = [[{"role": "assistant", "content": text}] for text in texts]
+    return {
+        "trainer_state": None,
+        **{name: [value] * len(texts) for name, value in row.items() if name != "prompt"},
+        "prompts": [prompt] * len(texts),
+        "completions": texts,
+        "completion_ids": group["ids"],
+    }
+
+
+def _numbers(result: Any, count: int) -> list[float]:
+    """Converts the function's result. As in TRL, None and NaN add nothing to a completion's reward."""
+    if not hasattr(result, "__iter__") or isinstance(result, (str, bytes, dict)):
+        raise TypeError(f"the function must return a list with one reward for each completion, not {result!r}")
+    numbers = [0.0 if of is None or math.isnan(of) else float(of) for of in result]
+    if len(numbers) != count:
+        raise ValueError(f"the function returned {len(numbers)} rewards for {count} completions")
+    if any(abs(number) > _REWARD_MAX for number in numbers):
+        raise ValueError(f"a reward must be from -{_REWARD_MAX} to {_REWARD_MAX}, not {max(numbers, key=abs)}")
+    return numbers
+
+
+def _reason(error: BaseException) -> str:
+    """Describes an exception, with the line of the user's code that it has passed first."""
+    frames = traceback.extract_tb(error.__traceback__)
+    own = [frame for frame in frames if frame.filename != frames[0].filename and not frame.filename.startswith("<frozen")]
+    place = f" (line {own[0].lineno} of {os.path.basename(own[0].filename)})" if own else ""
+    reason = f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS_MAX] + place
+    return reason.encode(errors="replace").decode()
+
+
+def _only_function(source: bytes) -> str | None:
+    """Returns the name of a file's reward function without running the file, or None if it is a script.
+
+    A reward function has a parameter for the completions, and its own file never uses it.
+    """
+    try:
+        tree = ast.parse(source)
+    except SyntaxError:
+        # Running the file as a script reports the error.
+        return None
+    nodes = list(ast.walk(tree))
+    if any(isinstance(of, ast.Attribute) and of.attr == "stdin" and getattr(of.value, "id", "") == "sys" for of in nodes):
+        return None
+    used = {of.id for of in nodes if isinstance(of, ast.Name)}
+    names = [
+        of.name
+        for of in tree.body
+        if isinstance(of, (ast.FunctionDef, ast.AsyncFunctionDef))
+        and of.name not in used
+        and {"completions", "completion_ids"} & {parameter.arg for parameter in of.args.args + of.args.kwonlyargs}
+    ]
+    if len(names) > 1:
+        raise ValueError(f"the file has the reward functions {', '.join(names)}: select one as FILE.py:{names[0]}")
+    return names[0] if names else None
+
+
+def _load(path: str, name: str) -> tuple[Callable[..., Any], str] | None:
+    """Imports a file's function, and returns it with its identity."""
+    with open(path, "rb") as file:
+        source = file.read()
+    selected = name or _only_function(source)
+    if selected is None:
+        return None
+    sys.argv = [path]
+    sys.path.insert(0, os.path.dirname(os.path.abspath(path)))
+    spec = importlib.util.spec_from_file_location("matrixai_reward", path)
+    assert spec is not None
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    # Compiling the source that was hashed also avoids a stale bytecode cache.
+    exec(compile(source, path, "exec", dont_inherit=True), module.__dict__)  # noqa: S102
+    function = getattr(module, selected, None)
+    if not callable(function):
+        raise TypeError(f"the file has no function {selected!r}")
+    return function, f"{selected} {hashlib.sha256(source).hexdigest()}"
+
+
+def _exit_on_hangup(connection: socket.socket) -> None:
+    """Ends the process when the program has gone, even if the function never returns."""
+    poller = select.poll()
+    poller.register(connection, select.POLLHUP)
+    poller.poll()
+    os._exit(0)
+
+
+def _main(path: str, name: str) -> None:
+    # The connection arrives as standard input, which neither the function nor its children may read.
+    connection = socket.socket(fileno=os.dup(0))
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    threading.Thread(target=_exit_on_hangup, args=[connection], daemon=True).start()
+    try:
+        loaded = _load(path, name)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 (the user's code may raise anything)
+        return _send(connection, _reason(error))
+    if loaded is None:
+        return _send(connection, [])
+    return serve(*loaded, connection)
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

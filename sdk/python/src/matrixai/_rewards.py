@@ -1,0 +1,84 @@
+"""The rewards of `Cluster.train`. Functions run in this process, and the program calls them through Unix sockets."""
+
+import hashlib
+import os
+import re
+import socket
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from types import CodeType
+from typing import Any, TypeAlias
+
+from . import _reward_host
+from ._errors import LocalError, UsageError
+from ._options import FilePath
+
+Reward: TypeAlias = FilePath | Callable[..., Any]
+"""The name of a built-in reward, the path of a program, or a function with the signature of TRL's reward functions."""
+
+# The path of a Unix socket may have only about 100 bytes.
+_NAME_CHARACTERS_MAX = 24
+
+
+@contextmanager
+def arguments(rewards: Reward | Sequence[Reward], weights: Sequence[float] | None) -> Iterator[list[str]]:
+    """Yields the options `--reward`, and serves the functions among the rewards until the `with` block ends."""
+    listed: list[Any] = list(rewards) if isinstance(rewards, list | tuple) else [rewards]
+    if weights is not None and len(weights) != len(listed):
+        raise UsageError(f"reward_weights has {len(weights)} numbers for {len(listed)} rewards")
+    with ExitStack() as stack:
+        args = []
+        for index, reward in enumerate(listed):
+            if callable(reward):
+                reward = "socket:" + stack.enter_context(_served(reward))
+            elif not isinstance(reward, str | os.PathLike):
+                raise UsageError(f"a reward must be a name, a path or a function, not {type(reward).__name__}")
+            weight = "" if weights is None else f"{float(weights[index])}:"
+            args.append(f"--reward={weight}{os.fspath(reward)}")
+        yield args
+
+
+@contextmanager
+def _served(function: Callable[..., Any]) -> Iterator[str]:
+    """Yields the path of a socket in a directory that only this user can enter."""
+    name = re.sub(r"[^A-Za-z0-9_]", "", getattr(function, "__name__", type(function).__name__))[:_NAME_CHARACTERS_MAX]
+    identity = f"{name} {hashlib.sha256(repr(_fingerprint(getattr(function, '__code__', None))).encode()).hexdigest()}"
+    has_ended = threading.Event()
+
+    def answer(connection: socket.socket) -> None:
+        # The program closes the connection if a call takes too long.
+        with connection, suppress(OSError):
+            _reward_host.serve(function, identity, connection)
+
+    def accept(listener: socket.socket) -> None:
+        while True:
+            connection, _ = listener.accept()
+            if has_ended.is_set():
+                return connection.close()
+            threading.Thread(target=answer, args=[connection], name=f"reward {name}", daemon=True).start()
+
+    with tempfile.TemporaryDirectory(prefix="reward-") as directory, socket.socket(socket.AF_UNIX) as listener:
+        path = os.path.join(directory, name or "function")
+        try:
+            listener.bind(path)
+        except OSError as error:
+            raise LocalError(f"cannot create the socket {path} ({error}): set TMPDIR to a shorter path") from error
+        listener.listen()
+        accepting = threading.Thread(target=accept, args=[listener], daemon=True)
+        accepting.start()
+        try:
+            yield path
+        finally:
+            has_ended.set()
+            with socket.socket(socket.AF_UNIX) as wakeup:
+                wakeup.connect(path)
+                accepting.join()
+
+
+def _fingerprint(value: Any) -> Any:
+    """Returns the instructions and constants of compiled code, in a form that is the same in every process."""
+    if isinstance(value, CodeType):
+        return value.co_code, value.co_names, [_fingerprint(constant) for constant in value.co_consts]
+    return sorted(map(repr, value)) if isinstance(value, frozenset) else value
