@@ -42,7 +42,10 @@ def test_closures_train_the_adapter_of_the_same_built_in_rewards(buyer: Cluster,
     built_in = buyer.train(model, PROMPTS, tmp_path / "a", reward=["regex:blue", "regex:e", "length"], here=True, **options)
     here = buyer.train(model, PROMPTS, tmp_path / "b", reward=functions, here=True, **options)
     seen.clear()
-    rented = buyer.train(model, PROMPTS, tmp_path / "c", reward=functions, budget="5", reward_wait="2m", **options)
+    metrics: dict[str, float] = {}
+    options |= {"budget": "5", "reward_wait": "2m", "callback": lambda _, latest: metrics.update(latest)}
+    rented = buyer.train(model, PROMPTS, tmp_path / "c", reward=functions, **options)
+    assert "train/reward" in metrics and "eval/reward" not in metrics
     assert adapter(rented) == adapter(here) == adapter(built_in) and here.evaluations[-1] == built_in.evaluations[-1]
     assert len(seen) >= 2 * 8 * 4 * 8 and (rented.failed_groups, rented.evaluations) == (0, ())
     assert rented.details["objective"]["steps"][0]["groups_with_differing_rewards"] > 0
