@@ -1,6 +1,7 @@
 """`Cluster.executor` on a real cluster: calls, their data and output, and how they fail."""
 
 import importlib
+import json
 import os
 import shutil
 import signal
@@ -127,6 +128,20 @@ def test_a_large_argument_travels_once_unless_it_changes(shared: matrixai.Execut
     assert shared.status().shared_bytes == before
 
 
+def test_a_write_that_cannot_reach_a_mapped_file_fails(shared: matrixai.Executor, tmp_path: Path) -> None:
+    for size in (4, 100_000):
+        mapped = numpy.memmap(tmp_path / str(size), float, "w+", shape=size)
+        assert call(shared, lambda array: float(array.sum()), mapped[::2]) == 0
+        with pytest.raises(ValueError, match="read-only"):
+            call(shared, lambda array: array.fill(1), mapped)
+
+
+def test_a_call_may_close_its_output_and_start_interpreters(shared: matrixai.Executor) -> None:
+    call(shared, lambda: sys.stdout.close())
+    call(shared, print, "open again")
+    assert call(shared, lambda: os.system(f"{sys.executable} -c 'import numpy'")) == 0
+
+
 def test_a_local_module_is_sent_to_a_running_interpreter(
     shared: matrixai.Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,9 +178,12 @@ def test_ctrl_c_keeps_the_results_and_ends_the_calls(shared: matrixai.Executor, 
 
 
 def test_the_initializer_sets_globals_and_limits_apply_to_each_call(cluster: matrixai.Cluster, mailbox: Path) -> None:
+    class Settings:
+        name = ""
+
     def load(name: str) -> None:
         global MODEL
-        MODEL = name
+        MODEL = Settings.name = name
 
     def fail_once() -> Any:
         if not (mailbox / "tried").exists():
@@ -173,11 +191,12 @@ def test_the_initializer_sets_globals_and_limits_apply_to_each_call(cluster: mat
             raise OSError
         return MODEL
 
-    with cluster.executor(1, initializer=load, initargs=["large"], time_limit="2s", retries=1) as pool:
+    with cluster.executor(1, initializer=load, initargs=["large"], time_limit="2s", retries=1, trust_results=True) as pool:
+        assert type(pool.submit(json.loads, "{").exception(DEADLINE_S)) is json.JSONDecodeError
         assert call(pool, fail_once) == "large"
         with pytest.raises(matrixai.Timeout):
             call(pool, wait_for, mailbox / "never")
-        assert call(pool, lambda: MODEL) == "large"
+        assert call(pool, lambda: (MODEL, Settings.name)) == ("large", "large")
 
 
 def test_a_failed_initializer_breaks_the_executor(cluster: matrixai.Cluster) -> None:

@@ -285,7 +285,7 @@ class Cluster:
                 limits all rentals together, and `rent` is the most machines that are rented at a time (1).
 
         Raises:
-            ValueError: `max_workers` or `idle_timeout` is out of range.
+            ValueError: `max_workers`, `idle_timeout` or `retries` is out of range.
             UsageError: An option is invalid or does not suit an executor, or the initializer cannot be pickled.
             MatrixAIError: The files could not be uploaded.
         """

@@ -92,7 +92,7 @@ class Connection:
     def _read_stderr(self, file: IO[bytes]) -> None:
         while line := file.readline(_LINE_BYTES_MAX):
             if not line.startswith(b"Waiting for the task to start"):
-                self._stderr.append(line)
+                self._stderr.append(line.replace(b"\r", b""))
 
     def _write(self, file: IO[bytes]) -> None:
         beat_at = time.monotonic()

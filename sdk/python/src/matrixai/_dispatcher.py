@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import itertools
 import json
+import os
 import pickle
 import signal
 import threading
@@ -27,6 +29,7 @@ _PREFETCH_S = 0.1
 _PREFETCHED_MAX = 256
 # A call that is lost this often probably destroys its machines, for example by using all their memory.
 _LOSSES_MAX = 5
+_QUIET_START_S = 10.0
 
 
 class CallFuture(Future[Any]):
@@ -60,6 +63,8 @@ class Host:
     call_s: float = _PREFETCH_S * 2
     """The recent duration of a call."""
     idle_since: float = field(default_factory=time.monotonic)
+    explain_at: float = field(default_factory=lambda: time.monotonic() + _QUIET_START_S)
+    """The time at which the user is told that the host has not started yet."""
 
     @property
     def name(self) -> str:
@@ -86,10 +91,16 @@ class Dispatcher:
         self.unfinished: dict[int, CallFuture] = {}
         self.is_closing = False
         self.broken: BaseException | None = None
-        self._numbers = itertools.count(1)
+        self._numbers, self._pid = itertools.count(1), os.getpid()
+
+    def is_finished(self) -> bool:
+        """Whether it takes no more calls from this process."""
+        return self.is_closing or os.getpid() != self._pid
 
     def check_open(self) -> None:
         """Raises what the standard library's executors raise if they take no more calls."""
+        if os.getpid() != self._pid:
+            raise RuntimeError("a forked process cannot use its parent's executor: create one in this process")
         if self.broken is not None:
             raise BrokenExecutor(*self.broken.args) from self.broken.__cause__
         if self.is_closing:
@@ -256,7 +267,14 @@ class Dispatcher:
                 return JobFailed(f"the interpreter of a call {how} in {host.name}{advice}", "interpreter_died")
             case {"kind": "machine", "name": str(text)}:
                 return JobFailed(f"{host.name} has failed: {_output.printable(text[:1000])}")
-        return _failures.error_of(report, host.name, self.packer.user_types, exact_type=True)[1]
+        error = _failures.error_of(report, host.name, self.packer.user_types, exact_type=True)[1]
+        if self._trust_results and "pickled" in report and type(error).__qualname__ != report.get("name"):
+            # A library's exception keeps its class too, unless it cannot be unpickled.
+            with suppress(Exception):
+                if isinstance(original := pickle.loads(base64.b64decode(report["pickled"])), Exception):
+                    original.__cause__ = error.__cause__ or error
+                    return original
+        return error
 
     def _on_end(self, host: Host, reason: str) -> None:
         with self.lock:

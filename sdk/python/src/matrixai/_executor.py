@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import concurrent.futures
 import itertools
+import numbers
+import os
 import sys
 import threading
 import time
@@ -20,7 +22,7 @@ from . import _fleet
 from ._dispatcher import CallFuture, Dispatcher, Host
 from ._errors import JobFailed, UsageError
 from ._options import JobOptions
-from ._packing import Invocation, Packer
+from ._packing import CallForm, Invocation, Packer
 from ._program import Program
 from ._progress import Progress
 from ._scaling import Scaler
@@ -67,14 +69,19 @@ class Executor(concurrent.futures.Executor):
         trust_results: bool,
         options: JobOptions,
     ) -> None:
+        if max_workers is not None and not isinstance(max_workers, numbers.Integral):
+            raise TypeError("max_workers must be an integer")
         if max_workers is not None and not 0 < max_workers <= WORKERS_MAX:
             raise ValueError(f"max_workers must be greater than 0 and at most {WORKERS_MAX}")
         if initializer is not None and not callable(initializer[0]):
             raise TypeError("initializer must be a callable")
-        if not idle_timeout > 0:
-            raise ValueError("idle_timeout must be greater than 0")
-        dispatcher = self._dispatcher = Dispatcher(Packer(), trust_results, options.get("retries") or 0)
-        packed = None if initializer is None else dispatcher.packer.pack([initializer], is_batch=False)
+        if not isinstance(idle_timeout, int | float) or not idle_timeout > 0:
+            raise ValueError("idle_timeout must be a number of seconds greater than 0")
+        retries = options.get("retries") or 0
+        if not isinstance(retries, int) or retries < 0:
+            raise ValueError("retries must be an integer of at least 0")
+        dispatcher = self._dispatcher = Dispatcher(Packer(), trust_results, retries)
+        packed = None if initializer is None else dispatcher.packer.pack([initializer], "single")
         variables = dict.fromkeys(["MATRIXAI_CORES", *_THREAD_VARIABLES], str(options.get("cores") or 1))
         variables = {name: value for name, value in variables.items() if name not in (options.get("env") or {})}
         with ExitStack() as stack:
@@ -85,7 +92,7 @@ class Executor(concurrent.futures.Executor):
             def connect(host: Host) -> None:
                 host.connection.open(program, host.job.id, {**settings, "slots": host.job.slots}, packed)
 
-            self._scaler = Scaler(dispatcher, fleet, connect, max_workers or WORKERS_MAX, idle_timeout)
+            self._scaler = Scaler(dispatcher, fleet, connect, int(max_workers or WORKERS_MAX), idle_timeout)
             # Dask reads this attribute of the standard library's executors, to know how many tasks to submit.
             self._max_workers = max_workers or max(1, min(fleet.capacity, WORKERS_MAX))
             args = (self._scaler, stack.pop_all())
@@ -106,7 +113,7 @@ class Executor(concurrent.futures.Executor):
             RuntimeError: The executor has been shut down.
             concurrent.futures.BrokenExecutor: Its initializer has failed.
         """
-        return self._submit([(fn, args, kwargs)], is_batch=False)
+        return self._submit([(fn, args, kwargs)], "single")
 
     def map(
         self,
@@ -135,7 +142,7 @@ class Executor(concurrent.futures.Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         items = zip(*iterables)
         chunks = iter(lambda: tuple(itertools.islice(items, chunksize)), ())
-        calls = (self._submit([(fn, args, {}) for args in chunk], is_batch=True, keeps_encoded=True) for chunk in chunks)
+        calls = (self._submit([(fn, args, {}) for args in chunk], "batch", keeps_encoded=True) for chunk in chunks)
         mapping = _Mapping(self._dispatcher, calls, chunksize)
         mapping.submit(buffersize)
         return mapping.results(deadline)
@@ -180,12 +187,12 @@ class Executor(concurrent.futures.Executor):
         self.shutdown()
         return False
 
-    def _submit(self, invocations: Sequence[Invocation], is_batch: bool, keeps_encoded: bool = False) -> CallFuture:
+    def _submit(self, invocations: Sequence[Invocation], form: CallForm, keeps_encoded: bool = False) -> CallFuture:
         self._dispatcher.check_open()
         future = CallFuture()
         future.keeps_encoded = keeps_encoded
         try:
-            self._dispatcher.submit(future, self._dispatcher.packer.pack(invocations, is_batch))
+            self._dispatcher.submit(future, self._dispatcher.packer.pack(invocations, form))
         except UsageError as error:
             future.set_exception(error)
         return future
@@ -296,3 +303,4 @@ def _on_exit() -> None:
 
 # Unlike `atexit`, this hook runs while threads can still be started. The standard library's executors use it too.
 threading._register_atexit(_on_exit)  # type: ignore[attr-defined]
+os.register_at_fork(after_in_child=_running.clear)

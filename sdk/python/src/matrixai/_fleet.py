@@ -77,6 +77,8 @@ class Fleet:
 
     def close(self) -> None:
         """Ends all jobs, and waits for their final cost."""
+        # The end of its input would do the same, but a forked process may keep that pipe open.
+        self._child.terminate()
         with suppress(subprocess.TimeoutExpired, ValueError, KeyError):
             lines = self._child.communicate(timeout=_CLOSE_TIMEOUT_S)[0].splitlines() or [""]
             self.committed = Decimal(json.loads(lines[-1])["committed"])

@@ -65,7 +65,7 @@ class ClusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def submit(self, func: Any, callback: Callable[[CallFuture], None] | None = None) -> CallFuture:
         """Submits a batch. Its calls are passed one by one, so that their large arguments are shared."""
         assert self._executor is not None
-        future = self._executor._submit(func.items, is_batch=True)
+        future = self._executor._submit(func.items, "joblib")
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
         if callback is not None:
@@ -100,7 +100,7 @@ class ClusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         options.setdefault("idle_timeout", _IDLE_TIMEOUT_S)
         with _Shared.lock:
             settings = (cluster._program, options)
-            if _Shared.executor is None or _Shared.executor._dispatcher.is_closing or _Shared.settings != settings:
+            if _Shared.executor is None or _Shared.executor._dispatcher.is_finished() or _Shared.settings != settings:
                 _Shared.executor, _Shared.settings = cluster.executor(**options), settings
             return _Shared.executor
 

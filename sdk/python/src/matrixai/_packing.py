@@ -7,13 +7,14 @@ part names by its number. Blobs are compared by their contents, so a value that 
 
 import itertools
 import pickle
+import sys
 import threading
 import weakref
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from . import _modules, _parcel, _remote
 from ._errors import UsageError
@@ -21,6 +22,8 @@ from ._remote_frames import BODY_BYTES_MAX
 from ._user_types import UserTypes
 
 Invocation: TypeAlias = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
+CallForm: TypeAlias = Literal["single", "batch", "joblib"]
+"""A batch returns the list of its invocations' results. In one of joblib, a nested `Parallel` uses threads."""
 _Part: TypeAlias = tuple[bytes | int, tuple[int, ...]]
 
 _BLOB_BYTES_MIN = 64 << 10
@@ -49,6 +52,23 @@ class Packed:
 
 class _TooLarge(Exception):
     """Ends the attempt to pickle all arguments together."""
+
+
+class _CallPickler(_parcel.RecordingPickler):
+    """Keeps code that communicates through files on one computer from giving a wrong result on several."""
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = value if isinstance(value, type) else type(value)
+        if str(kind.__module__).partition(".")[0] == "partd" or kind.__name__ == "maybe_buffered_partd":
+            advice = 'set Dask\'s option "dataframe.shuffle.method" to "tasks", or pass shuffle="tasks" to a bag'
+            raise UsageError(f"Dask's disk shuffle would lose rows, because machines share no disk: {advice}")
+        numpy = sys.modules.get("numpy")
+        if numpy is not None and isinstance(value, numpy.memmap) and value.mode in ("r+", "w+"):
+            # A write would not reach the file, so it must fail.
+            copy = numpy.asarray(value, order="C").view()
+            copy.flags.writeable = False
+            return copy.__reduce_ex__(_remote.PROTOCOL)
+        return super().reducer_override(value)
 
 
 class _Pieces:
@@ -96,8 +116,8 @@ class Packer:
         self._recent: OrderedDict[Blob, None] = OrderedDict()
         self._recent_bytes = 0
 
-    def pack(self, invocations: Sequence[Invocation], is_batch: bool) -> Packed:
-        """Serialises one call, whose result is the list of the invocations' results if it is a batch.
+    def pack(self, invocations: Sequence[Invocation], form: CallForm) -> Packed:
+        """Serialises one call.
 
         Raises:
             UsageError: A function or an argument cannot be pickled, or is too large.
@@ -112,11 +132,13 @@ class Packer:
                 value_parts, layout = self._arguments(calls, references, blobs)
             except _TooLarge:
                 raise UsageError(f"a function or an argument has more than {BODY_BYTES_MAX >> 30} GiB") from None
+            except UsageError:
+                raise
             except Exception as error:
                 raise UsageError(f"the call cannot be sent: {error}", "not_picklable") from error
             self._register(references)
             self._keep(blobs)
-            body = pickle.dumps((len(self.modules), is_batch, function_parts, value_parts, layout), _remote.PROTOCOL)
+            body = pickle.dumps((len(self.modules), form, function_parts, value_parts, layout), _remote.PROTOCOL)
         return Packed(body, blobs)
 
     def _arguments(
@@ -138,7 +160,7 @@ class Packer:
         self, value: object, references: _parcel.References, blobs: list[Blob], bytes_max: int = BODY_BYTES_MAX
     ) -> _Part:
         pieces = _Pieces(bytes_max)
-        _parcel.RecordingPickler(pieces, references, pieces.take_buffer).dump(value)
+        _CallPickler(pieces, references, pieces.take_buffer).dump(value)
         buffers = tuple(self._blob([view], blobs) for view in pieces.buffers)
         is_large = sum(map(len, pieces.written)) >= _BLOB_BYTES_MIN
         return self._blob(pieces.written, blobs) if is_large else b"".join(pieces.written), buffers

@@ -6,6 +6,7 @@ the body of a call.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import functools
 import importlib
@@ -32,13 +33,15 @@ else:
     from _remote_frames import Frame, Kind
 
 _FUNCTIONS_MAX = 16
+# This module takes the place of the caller's script.
+_MAIN = types.ModuleType("__main__")
 
 
 class Interpreter:
     """The state that lasts from call to call."""
 
     def __init__(self, replies: Any, is_trusted: bool) -> None:
-        self.replies = replies
+        self.replies, self.is_trusted = replies, is_trusted
         self.dump = functools.partial(cloudpickle.dumps, protocol=_remote.PROTOCOL) if is_trusted else _remote.dump_plain
         self.pid, self.lock = os.getpid(), threading.RLock()
         self.functions: OrderedDict[Any, Any] = OrderedDict()
@@ -63,32 +66,39 @@ class Interpreter:
     def run(self, frame: Frame) -> None:
         """Runs a call, and sends its result or its exception."""
         try:
-            is_batch, calls = self._load(frame.body)
+            _open_output()
+            form, calls = self._load(frame.body)
             results = []
-            for function, args, kwargs in calls:
-                results.append(function(*args, **kwargs))
+            with _nested_threads() if form == "joblib" else contextlib.nullcontext():
+                for function, args, kwargs in calls:
+                    _publish(function)
+                    results.append(function(*args, **kwargs))
             if frame.kind == Kind.INITIALIZER:
                 _share_globals(calls[0][0])
                 results = [None]
-            kind, body = Kind.RESULT, self.dump(results if is_batch else results[0])
+            kind, body = Kind.RESULT, self.dump(results[0] if form == "single" else results)
             if len(body) > _remote_frames.BODY_BYTES_MAX:
                 raise ValueError(f"the result has more than {_remote_frames.BODY_BYTES_MAX >> 30} GiB")
         except BaseException as error:  # noqa: BLE001 - every exception is reported to the caller
-            kind, body = Kind.FAILURE, json.dumps(_remote.failure(error, None)).encode()
+            report = _remote.failure(error, None)
+            if self.is_trusted:
+                with contextlib.suppress(Exception):
+                    report["pickled"] = base64.b64encode(self.dump(error)).decode()
+            kind, body = Kind.FAILURE, json.dumps(report).encode()
         if os.getpid() != self.pid:
             # The call has forked, and this is the child.
             os._exit(0)
         self.send(kind, body)
 
-    def _load(self, body: bytes | bytearray) -> tuple[bool, list[tuple[Any, Any, Any]]]:
-        modules, is_batch, function_parts, value_parts, layout = pickle.loads(body)
+    def _load(self, body: bytes | bytearray) -> tuple[str, list[tuple[Any, Any, Any]]]:
+        modules, form, function_parts, value_parts, layout = pickle.loads(body)
         if modules > self.modules:
             self.modules = modules
             importlib.invalidate_caches()
         functions, values = list(map(self._function, function_parts)), list(map(_unpickled, value_parts))
         if layout is None:
-            return is_batch, [(functions[index], args, kwargs) for index, args, kwargs in values[0]]
-        return is_batch, [
+            return form, [(functions[index], args, kwargs) for index, args, kwargs in values[0]]
+        return form, [
             (functions[index], [values[at] for at in args], {name: values[at] for name, at in kwargs.items()})
             for index, args, kwargs in layout
         ]
@@ -114,6 +124,29 @@ def _mapped(blob: int) -> mmap.mmap:
         return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
 
 
+def _open_output(always: bool = False) -> None:
+    """Opens the standard streams, or those that a call has closed. Whole lines keep several interpreters apart."""
+    for descriptor, name in ((1, "stdout"), (2, "stderr")):
+        if always or getattr(getattr(sys, name), "closed", False):
+            setattr(sys, name, os.fdopen(descriptor, "w", 1, "utf-8", "backslashreplace", closefd=False))
+
+
+def _publish(function: Any) -> None:
+    """Lets `pickle` find the definitions of the caller's script by name, which `multiprocessing` needs."""
+    namespace = getattr(function, "__globals__", None)
+    if isinstance(namespace, dict) and namespace.get("__name__") == "__main__":
+        vars(_MAIN).update({name: value for name, value in namespace.items() if callable(value)})
+
+
+def _nested_threads() -> Any:
+    """Gives a nested `Parallel` threads, as joblib's own backends do, because the machine's cores are taken."""
+    try:
+        joblib = importlib.import_module("joblib")
+    except ImportError:
+        return contextlib.nullcontext()
+    return joblib.parallel_config(backend=joblib.parallel.ThreadingBackend(nesting_level=1), n_jobs=None)
+
+
 def _share_globals(initializer: Any) -> None:
     """Gives the globals that the initializer has left to the later functions of its module.
 
@@ -135,14 +168,16 @@ def _share_globals(initializer: Any) -> None:
                     function.__globals__[key] = value
 
     library._function_setstate = set_state_and_globals
+    # Unpickling a class again would reset the attributes that the initializer has set.
+    classes, set_class_state = list(library._DYNAMIC_CLASS_TRACKER_BY_ID.values()), library._class_setstate
+    library._class_setstate = lambda kind, state: kind if kind in classes else set_class_state(kind, state)
 
 
 def main(calls: str, replies: str, mode: str) -> None:
     for descriptor in (calls, replies):
         os.set_inheritable(int(descriptor), False)
-    for stream in (sys.stdout, sys.stderr):
-        # Whole lines keep the output of several interpreters apart.
-        stream.reconfigure(line_buffering=True, write_through=False, encoding="utf-8")  # type: ignore[union-attr]
+    _open_output(always=True)
+    sys.modules["__main__"] = _MAIN
     for folder in (_remote_setup.MODULES, _remote_setup.FALLBACK_MODULES):
         os.makedirs(os.path.join(_remote_setup.HERE, folder), exist_ok=True)
     _remote_setup.extend_path()

@@ -60,6 +60,9 @@ def extend_path() -> None:
     sys.path[first:first] = shared
     for directory in shared:
         site.addsitedir(directory)
+    if shared:
+        # A function's child interpreters, such as those of loky, need them too.
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.getenv("PYTHONPATH"), *shared]))
     # Modules that came as inputs or with the caller's folder are preferred, since their data files are beside them.
     sys.path[1:1] = [os.getcwd(), os.path.join(HERE, MODULES)]
     sys.path.append(os.path.join(HERE, FALLBACK_MODULES))

@@ -81,6 +81,9 @@ class Scaler:
             elif time.monotonic() - host.idle_since > min(self.idle_timeout_s, _YIELD_AFTER_S if is_wanted else math.inf):
                 host.is_usable = False
                 host.connection.close()
+        if not host.is_ready and host.job.machine is not None and time.monotonic() > host.explain_at:
+            host.explain_at = math.inf
+            log.warning("The executor's %s is starting. An image or packages can take minutes at first.", host.name)
         if host.connection.is_silent() and host.is_usable:
             host.failure = JobFailed(f"{host.name} has stopped answering")
             host.connection.close()
