@@ -11,7 +11,7 @@ system_packages=(
 python_packages=(
     numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
     PyYAML types-PyYAML cryptography grpcio grpcio-tools standardwebhooks types-grpcio types-protobuf
-    joblib scikit-learn 'dask[distributed]' optuna
+    joblib scikit-learn 'dask[distributed]' optuna inspect-ai mlflow-skinny tensorboard
 )
 
 as_root() {

@@ -163,7 +163,7 @@ BENCHMARKS = [
     Benchmark("revocation", "teams", "sh -c 'cargo test --workspace --tests teams::members_use -- --nocapture 2>&1'", CLUSTER, [
         Figure("shell", "From `access revoke` until an open shell ends", lambda o: o.number("the shell ended # s"), "s", 1, at_most=5),
     ]),
-    Benchmark("usage-report", "teams", "sh -c 'MATRIXAI_REPORT_JOBS=1000000 cargo test --workspace --lib a_months_report -- --nocapture 2>&1'", LEDGER, [
+    Benchmark("usage-report", "teams", "sh -c 'MATRIXAI_REPORT_JOBS=1000000 cargo test --release -p matrixai-coordinator --lib a_months_report -- --nocapture 2>&1'", LEDGER, [
         Figure("time", "A month's usage report over a million jobs", lambda o: o["report_s"], "s", 2, at_most=2),
         Figure("difference", "Its difference from the statement", lambda o: o["difference"], at_most=0),
     ]),
@@ -318,7 +318,7 @@ BENCHMARKS = [
     Benchmark("grpo-speed", "dpo-and-grpo", "python3 bench/peers/post_training.py speed $MATRIXAI", (*TRAINING, "compute/inference"), [
         Figure("f32", "Speed of GRPO in f32 relative to trl", lambda o: o.number(r"^MatrixAI in f32: \S+ s, # times"), digits=1, at_least=3),
     ]),
-    Benchmark("python-reward", "dpo-and-grpo", f"python3 bench/python_rewards.py $MATRIXAI {SMOLLM2}", (*STEPS, "compute/rewards"), [
+    Benchmark("python-reward", "dpo-and-grpo", f"python3 bench/python_rewards.py target/debug/matrixai {SMOLLM2}", (*STEPS, "compute/rewards"), [
         Figure("rented", "Time of a rented GRPO step with a Python reward relative to the same built-in reward", itemgetter("rented_ratio"), digits=2,
                at_most=1.1),
         Figure("here", "The same with `--here`", itemgetter("here_ratio"), digits=2, at_most=1.1),
