@@ -6,10 +6,12 @@
 //! contexts/NAME/context.toml    a `ContextRecord`
 //! contexts/NAME/account.key
 //! contexts/NAME/team-ID.key     the key that single sign-on renews for the team with this account id
+//! contexts/NAME/sign-on-member  the label of the person who has signed on last
+//! contexts/NAME/former-HASH.key a key that `account.key` held before, unless it came from a sign-on
 //! authorities/HASH.pem          a CA certificate, named after its contents
 //! ```
 //!
-//! Files are replaced atomically, and no key is ever deleted or overwritten.
+//! Files are replaced atomically, and only keys from single sign-on are ever deleted.
 
 use matrixai_client::{Error, Result, text};
 use matrixai_files::{PRIVATE, Survives};
@@ -124,12 +126,16 @@ impl ContextStore {
     }
 
     /// Makes `text` the contents of a context's key file. A different key that is already there is
-    /// kept under another name, which is returned.
+    /// kept under another name, which is returned. A sign-on key is not kept, because it has its own file.
     pub(crate) fn save_key(&self, name: &str, text: &str) -> Result<Option<PathBuf>> {
         let path = self.key_path(name);
         let former = path.exists().then(|| text::read(&path, FILE_BYTES_MAX)).transpose()?;
+        let is_sign_on_key =
+            self.sign_on_keys(name).iter().any(|file| self.is_selected(name, file));
         let mut kept = None;
-        if let Some(former) = former.filter(|former| former.trim() != text.trim()) {
+        if let Some(former) =
+            former.filter(|former| !is_sign_on_key && former.trim() != text.trim())
+        {
             replace(kept.insert(former_path(&path, &former)), &former)?;
         }
         replace(&path, text).map(|()| kept)
@@ -156,14 +162,44 @@ impl ContextStore {
         read(file).is_some_and(|text| Some(text) == read(&self.key_path(name)))
     }
 
-    /// Moves a key that is no longer usable to another file, and returns that file.
-    pub(crate) fn set_aside(&self, file: &Path) -> Result<PathBuf> {
-        let text = text::read(file, FILE_BYTES_MAX)?;
-        let kept = former_path(file, &text);
-        replace(&kept, &text)?;
-        fs::remove_file(file)
-            .map_err(|error| Error::local(&format!("remove {}", file.display()), error))?;
-        Ok(kept)
+    /// Returns the files of a context's keys from single sign-on, of which each team has one.
+    pub(crate) fn sign_on_keys(&self, name: &str) -> Vec<PathBuf> {
+        let entries =
+            fs::read_dir(self.0.join("contexts").join(name)).into_iter().flatten().flatten();
+        let is_team_key = |file: &str| {
+            let id = file.strip_prefix("team-").and_then(|rest| rest.strip_suffix(".key"));
+            id.is_some_and(|id| hex::decode(id).is_ok_and(|id| id.len() == 20))
+        };
+        entries
+            .filter(|entry| is_team_key(&entry.file_name().to_string_lossy()))
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    /// Deletes a team's key, and the context's key if that is a copy of it.
+    pub(crate) fn delete_sign_on_key(&self, name: &str, file: &Path) -> Result<()> {
+        let remove = |path: &Path| {
+            fs::remove_file(path)
+                .map_err(|error| Error::local(&format!("remove {}", path.display()), error))
+        };
+        // The copy is deleted first, because only the team's file identifies it as a sign-on key.
+        if self.is_selected(name, file) {
+            remove(&self.key_path(name))?;
+        }
+        remove(file)
+    }
+
+    /// Returns the label of the person who has signed on to a context last.
+    pub(crate) fn last_signed_on(&self, name: &str) -> Option<String> {
+        text::read(&self.sign_on_member_path(name), FILE_BYTES_MAX).ok()
+    }
+
+    pub(crate) fn record_sign_on(&self, name: &str, member: &str) -> Result<()> {
+        replace(&self.sign_on_member_path(name), member)
+    }
+
+    fn sign_on_member_path(&self, name: &str) -> PathBuf {
+        self.record_path(name).with_file_name("sign-on-member")
     }
 
     pub(crate) fn create_directory(&self, name: &str) -> Result<()> {
@@ -192,7 +228,7 @@ impl ContextStore {
         is_name(name) && self.record_path(name).is_file()
     }
 
-    fn require(&self, name: &str) -> Result<()> {
+    pub(crate) fn require(&self, name: &str) -> Result<()> {
         if self.contains(name) {
             return Ok(());
         }

@@ -43,13 +43,25 @@ impl RunningPortal {
             format!("listen = '{}'\ndata = 'data'\n{sections}", port.address()),
         )
         .unwrap();
-        let addresses = cluster.addresses().join(",");
-        let process = Process::start(
-            &directory,
-            &["portal", "serve", "--config=portal.toml", "--output=json", "--cluster", &addresses],
-        );
+        let process = Self::serve(cluster, &directory);
         cluster.run(&["admin", "portal", &process.text("url"), "--key=operator.key"]);
         Self { process, directory, _port: port }
+    }
+
+    fn serve(cluster: &Cluster, directory: &Path) -> Process {
+        let addresses = cluster.addresses().join(",");
+        Process::start(
+            directory,
+            &["portal", "serve", "--config=portal.toml", "--output=json", "--cluster", &addresses],
+        )
+    }
+
+    /// Stops the portal, runs `meanwhile`, and starts the portal again with the same settings and data.
+    fn restart(self, cluster: &Cluster, meanwhile: impl FnOnce()) -> Self {
+        let Self { process, directory, _port: port } = self;
+        drop(process);
+        meanwhile();
+        Self { process: Self::serve(cluster, &directory), directory, _port: port }
     }
 
     /// Returns the value of a series, whose name lacks the common prefix.

@@ -52,6 +52,24 @@ pub struct SignedOnPerson {
     pub name: String,
     /// The person's teams, of which there is at least one.
     pub teams: Vec<TeamChoice>,
+    /// The teams to which the person cannot sign on, although a group matches.
+    #[serde(default)]
+    pub refused_teams: Vec<RefusedTeam>,
+}
+
+/// A team that refuses a person, with the name and the text of the refusal.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RefusedTeam {
+    pub team: String,
+    pub error: String,
+    pub message: String,
+}
+
+impl RefusedTeam {
+    /// Returns the refusal as an error.
+    pub fn to_error(&self) -> matrixai_client::Error {
+        matrixai_client::Error::refused(self.message.clone()).named(self.error.clone())
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

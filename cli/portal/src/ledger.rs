@@ -16,7 +16,9 @@ pub(crate) async fn account_of_key(client: &Client, key: &[u8]) -> Result<v1::Ac
     match account.key_status.as_str() {
         "valid" if account.member.is_some() => Ok(account),
         "" if account.key == key => Ok(account),
-        "expired" => Err(invalid("has expired")),
+        "expired" => Err(invalid(
+            "has expired. Renew it with `matrixai login --sso`, or ask your team's admin to run `matrixai access update NAME --expires TIME`",
+        )),
         _ => Err(invalid("was revoked or replaced")),
     }
 }

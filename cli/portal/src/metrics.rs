@@ -9,6 +9,7 @@ const RESULTS: [&str; 2] = ["ok", "failed"];
 pub(crate) struct Metrics {
     registry: Registry,
     sign_ons: IntCounterVec,
+    grants: IntCounterVec,
     deliveries: IntCounterVec,
     pub(crate) healthy: IntGauge,
     pub(crate) subscriptions: IntGauge,
@@ -29,6 +30,11 @@ impl Metrics {
             sign_ons: counter(
                 "sign_ons_total",
                 "The answers of the identity provider, by whether the portal has accepted them.",
+                &["result"],
+            ),
+            grants: counter(
+                "grants_total",
+                "The attempts to add a key to a team after a sign-on.",
                 &["result"],
             ),
             deliveries: counter(
@@ -52,6 +58,7 @@ impl Metrics {
         // A counter must exist before its first increase, or Prometheus would miss that increase.
         for result in RESULTS {
             metrics.sign_ons.with_label_values(&[result]);
+            metrics.grants.with_label_values(&[result]);
             for channel in ["webhook", "email"] {
                 metrics.deliveries.with_label_values(&[channel, result]);
             }
@@ -61,6 +68,10 @@ impl Metrics {
 
     pub(crate) fn count_sign_on(&self, has_failed: bool) {
         self.sign_ons.with_label_values(&[RESULTS[usize::from(has_failed)]]).inc();
+    }
+
+    pub(crate) fn count_grant(&self, has_failed: bool) {
+        self.grants.with_label_values(&[RESULTS[usize::from(has_failed)]]).inc();
     }
 
     pub(crate) fn count_delivery(&self, channel: &str, has_failed: bool) {

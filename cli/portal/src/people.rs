@@ -1,8 +1,12 @@
 //! The operator's commands about the people who have signed on. They work while the service runs.
 
-pub use crate::store::{Membership, Person};
+pub use crate::store::{Membership, MembershipStatus, Person};
 
-use crate::{Settings, ledger, refusal, sso::Team, store::Store};
+use crate::{
+    Settings, ledger, refusal,
+    sso::{Team, revocation_status},
+    store::Store,
+};
 use matrixai_client::{
     Client, Error, Result,
     v1::{self, command::Kind},
@@ -20,6 +24,14 @@ pub struct Erased {
     pub not_revoked: Vec<String>,
 }
 
+/// The result of a readmission. Each entry is a person with the name of a team.
+#[derive(Debug, Default)]
+pub struct Readmission {
+    pub readmitted: Vec<(Person, String)>,
+    /// The people who stay revoked, because the team has revoked them individually.
+    pub skipped: Vec<(Person, String)>,
+}
+
 /// Lists the people in order of name.
 ///
 /// # Errors
@@ -34,7 +46,7 @@ pub fn list(settings: &Settings) -> Result<Vec<Person>> {
 /// # Errors
 /// Fails if nobody or several people match. Nothing is deleted if a revocation fails.
 pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<Erased> {
-    let (store, client) = open(settings, client)?;
+    let (store, client) = open(settings, client).await?;
     let Some(found) = find(&store, person)? else {
         return match store.erase(None, &[person])? {
             0 => Err(unknown(person)),
@@ -42,7 +54,7 @@ pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<
         };
     };
     let mut erased = Erased::default();
-    for Membership { account, team } in found.memberships {
+    for Membership { account, team, .. } in found.memberships {
         if ledger::member(&client, &account, &found.label).await?.0.is_none() {
             continue;
         }
@@ -62,8 +74,8 @@ pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<
     Ok(Erased { label: Some(found.label), subscriptions, ..erased })
 }
 
-/// Lets one person, or everybody, sign on again to the teams that have revoked them. Returns each
-/// label with such a team.
+/// Lets one person sign on again to the teams that have revoked them. Without a person, it readmits
+/// everybody who was revoked together with the portal's key.
 ///
 /// # Errors
 /// Fails if nobody or several people match, or if the cluster is unreachable.
@@ -71,28 +83,37 @@ pub async fn readmit(
     settings: &Settings,
     client: Client,
     person: Option<&str>,
-) -> Result<Vec<(String, String)>> {
-    let (store, client) = open(settings, client)?;
+) -> Result<Readmission> {
+    let (store, client) = open(settings, client).await?;
     let people = match person {
         Some(person) => vec![find(&store, person)?.ok_or_else(|| unknown(person))?],
         None => store.people()?,
     };
-    let mut readmitted = Vec::new();
-    for Person { label, memberships, .. } in people {
-        for Membership { account, team } in memberships {
-            if ledger::member(&client, &account, &label).await?.0.is_none() {
-                store.remove_membership(&label, &account)?;
-                readmitted.push((label.clone(), team));
+    let mut result = Readmission::default();
+    for of in &people {
+        for membership in &of.memberships {
+            if ledger::member(&client, &membership.account, &of.label).await?.0.is_some() {
+                continue;
+            }
+            let entry = (of.clone(), membership.team.clone());
+            if person.is_none()
+                && revocation_status(&client, &of.label, membership).await?
+                    == MembershipStatus::Revoked
+            {
+                result.skipped.push(entry);
+            } else {
+                store.remove_membership(&of.label, &membership.account)?;
+                result.readmitted.push(entry);
             }
         }
     }
-    Ok(readmitted)
+    Ok(result)
 }
 
-fn open(settings: &Settings, client: Client) -> Result<(Store, Client)> {
+async fn open(settings: &Settings, client: Client) -> Result<(Store, Client)> {
     let store = Store::open_existing(&settings.data)?;
     store.bind_to(&client.cluster_id())?;
-    Ok((store, crate::service::with_reader(settings, client)?))
+    Ok((store, crate::service::with_reader(settings, client).await?))
 }
 
 fn find(store: &Store, person: &str) -> Result<Option<Person>> {

@@ -19,7 +19,11 @@ use std::{
     fs::File,
     net::{SocketAddr, TcpListener},
     sync::Arc,
+    time::Duration,
 };
+
+/// The pause between two checks for revoked people, unless `notifications.poll_interval` sets it.
+const POLL_INTERVAL_MS: u64 = 5_000;
 
 /// A portal that has claimed its directory and its port.
 pub struct Portal {
@@ -62,7 +66,7 @@ impl Portal {
                 "The portal's connections are not encrypted. Set tls_cert and tls_key, unless a reverse proxy with TLS is its only client.",
             );
         }
-        let client = with_reader(settings, client)?;
+        let client = with_reader(settings, client).await?;
         // In a closed network, a portal without a member's key would start and then fail at every request.
         client.policy().await.map_err(|error| match rpc::is_denied(&error) {
             true => Error::refused(format!(
@@ -74,8 +78,13 @@ impl Portal {
         })?;
         let shared =
             Arc::new(Shared { client, store, url: url.clone(), log, metrics: Metrics::new() });
+        let poll_interval = Duration::from_millis(
+            settings.notifications.as_ref().map_or(POLL_INTERVAL_MS, |of| of.poll_interval_ms),
+        );
         let sign_on = match &settings.sso {
-            Some(sso) => Some(SignOn::new(Arc::clone(&shared), sso, &settings.teams).await?),
+            Some(sso) => {
+                Some(SignOn::new(Arc::clone(&shared), sso, &settings.teams, poll_interval).await?)
+            }
             None => None,
         };
         let notifications = Notifications::start(Arc::clone(&shared), settings)?;
@@ -104,13 +113,21 @@ impl fmt::Debug for Portal {
     }
 }
 
-/// Lets the client read a closed network with the configured key, or else with the first team's.
-pub(crate) fn with_reader(settings: &Settings, client: Client) -> Result<Client> {
-    let team_key = settings.teams.first().map(|rule| &rule.key_file);
-    Ok(match settings.reader_key_file.as_ref().or(team_key) {
-        Some(file) => client.with_reader(&keys::read(file)?),
-        None => client,
-    })
+/// Lets the client read a closed network with the configured key, or else with the first valid key of a team.
+pub(crate) async fn with_reader(settings: &Settings, client: Client) -> Result<Client> {
+    if let Some(file) = &settings.reader_key_file {
+        return Ok(client.with_reader(&keys::read(file)?));
+    }
+    let mut first = None;
+    for rule in &settings.teams {
+        let signer = keys::read(&rule.key_file)?;
+        let reader = client.clone().with_reader(&signer);
+        if crate::ledger::account_of_key(&reader, &signer.public_key()).await.is_ok() {
+            return Ok(reader);
+        }
+        first.get_or_insert(reader);
+    }
+    Ok(first.unwrap_or(client))
 }
 
 fn tls(settings: &Settings) -> Result<Option<rustls::ServerConfig>> {

@@ -9,16 +9,18 @@
 //! link to a colleague, and collect a key in that colleague's name.
 
 mod provider;
+mod revocations;
 mod sealing;
 mod teams;
 
 pub(crate) use provider::Claims;
+pub(crate) use revocations::revocation_status;
 pub(crate) use teams::Team;
 
 use crate::{
     api::{
-        CODE_PARAMETER, ErrorBody, GrantRequest, Granted, LOOPBACK_PATH, SIGN_ON_MS_MAX,
-        SignOnProof, SignedOnPerson, Started, TeamChoice,
+        CODE_PARAMETER, ErrorBody, GrantRequest, Granted, LOOPBACK_PATH, RefusedTeam,
+        SIGN_ON_MS_MAX, SignOnProof, SignedOnPerson, Started, TeamChoice,
     },
     blocking, clock_ms, code_digest,
     errors::public_error,
@@ -35,6 +37,7 @@ use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 use tokio::sync::Semaphore;
 
@@ -69,6 +72,7 @@ struct Verified {
     claims: Claims,
     /// The positions of the rules that admit the person, one for each team.
     teams: Vec<usize>,
+    refused_teams: Vec<RefusedTeam>,
     expires_ms: u64,
 }
 
@@ -76,7 +80,7 @@ pub(crate) struct SignOn {
     shared: Arc<Shared>,
     provider: Arc<Provider>,
     provider_calls: Semaphore,
-    teams: Vec<Team>,
+    teams: Arc<[Team]>,
     key_lifetime_ms: u64,
     page_origins: Vec<String>,
     sealer: Sealer,
@@ -89,12 +93,15 @@ impl SignOn {
         shared: Arc<Shared>,
         settings: &SsoSettings,
         rules: &[TeamRule],
+        poll_interval: Duration,
     ) -> Result<Self> {
+        let teams: Arc<[Team]> = Team::load_all(&shared, rules).await?.into();
+        tokio::spawn(revocations::watch(Arc::clone(&shared), Arc::clone(&teams), poll_interval));
         let origins = settings.page_origins.iter().filter_map(|origin| Url::parse(origin).ok());
         Ok(Self {
             provider: Arc::new(Provider::new(settings, &format!("{}{CALLBACK_PATH}", shared.url))?),
             provider_calls: Semaphore::new(PROVIDER_CALLS_MAX),
-            teams: Team::load_all(&shared.client, rules).await?,
+            teams,
             key_lifetime_ms: settings.key_lifetime_ms,
             page_origins: origins.map(|url| url.origin().ascii_serialization()).collect(),
             sealer: Sealer::new(&random()?),
@@ -148,7 +155,7 @@ impl SignOn {
     }
 
     pub(crate) fn identity(&self, proof: &SignOnProof) -> Result<SignedOnPerson> {
-        let (_, Verified { claims, teams, .. }) = self.find(proof)?;
+        let (_, Verified { claims, teams, refused_teams, .. }) = self.find(proof)?;
         let choice = |position: usize| {
             let Team { rule, account, .. } = &self.teams[position];
             TeamChoice {
@@ -161,6 +168,7 @@ impl SignOn {
             cluster_id: hex::encode(self.shared.client.cluster_id()),
             name: claims.name,
             teams: teams.into_iter().map(choice).collect(),
+            refused_teams,
         })
     }
 
@@ -171,8 +179,12 @@ impl SignOn {
             .iter()
             .map(|position| &self.teams[*position])
             .find(|of| of.rule.name == request.team);
-        let team =
-            team.ok_or_else(|| refusal("no_team", "None of your groups belongs to this team."))?;
+        let team = team.ok_or_else(|| {
+            match verified.refused_teams.iter().find(|of| of.team == request.team) {
+                Some(refused) => refused.to_error(),
+                None => refusal("no_team", "None of your groups belongs to this team."),
+            }
+        })?;
         let bytes = |text: &str, length: usize| {
             let invalid = || {
                 refusal(
@@ -190,6 +202,20 @@ impl SignOn {
         // The sign-on is taken first, so that concurrent requests cannot each add a key.
         lock(&self.waiting).remove(&digest).ok_or_else(unknown)?;
         let granted = team.grant(&self.shared, &verified.claims, key, self.key_lifetime_ms).await;
+        match &granted {
+            Ok(_) => self.shared.metrics.count_grant(false),
+            // The client repeats the request with a new key, so the sign-on has not failed.
+            Err(error) if error.name() == "key_in_use" => {}
+            Err(error) => {
+                self.shared.metrics.count_grant(true);
+                (self.shared.log)(&format!(
+                    "The portal could not grant a key for the team {:?} ({}): {}",
+                    team.rule.name,
+                    error.name(),
+                    error.message()
+                ));
+            }
+        }
         if granted.is_err() {
             lock(&self.waiting).insert(digest, verified);
         }
@@ -205,15 +231,17 @@ impl SignOn {
                     && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
             };
             let reason = callback.error.filter(is_code).unwrap_or_else(|| "no reason".into());
-            return Err(refusal(
-                "provider_refused",
-                format!("The identity provider has refused the sign-on ({reason})."),
-            ));
+            let error = provider::refused("the sign-on", &reason);
+            (self.shared.log)(&format!("A sign-on has failed. {error}"));
+            return Err(error);
         };
         let secrets = self.secrets(&callback.state);
         let claims =
             self.ask_provider(move |provider| provider.claims(authorization_code, secrets)).await?;
-        let teams = teams::reconcile(&self.shared, &self.teams, &claims).await?;
+        if let Some(warning) = &claims.groups_warning {
+            (self.shared.log)(warning);
+        }
+        let (teams, refused_teams) = teams::reconcile(&self.shared, &self.teams, &claims).await?;
         let (code, now_ms, mut waiting) = (random_code()?, clock_ms(), lock(&self.waiting));
         waiting.retain(|_, of| of.expires_ms > now_ms);
         let own = waiting.iter().filter(|(_, of)| of.claims.subject == claims.subject);
@@ -225,7 +253,7 @@ impl SignOn {
         }
         waiting.insert(
             code_digest(challenge, &code),
-            Verified { claims, teams, expires_ms: now_ms + SIGN_ON_MS_MAX },
+            Verified { claims, teams, refused_teams, expires_ms: now_ms + SIGN_ON_MS_MAX },
         );
         Ok(code)
     }

@@ -10,5 +10,5 @@ mod subscriptions;
 
 pub(crate) use database::{Store, private_file};
 pub(crate) use outbox::{Message, Queued};
-pub use people::{Membership, Person};
+pub use people::{Membership, MembershipStatus, Person};
 pub(crate) use subscriptions::{Subscription, SubscriptionRecord, Warnings};

@@ -93,15 +93,19 @@ pub(crate) struct TermsArgs {
     /// Ids of the only accounts that the member may pay, at most 16 and comma-separated, or "any".
     #[arg(long, value_name = "ACCOUNTS", value_delimiter = ',')]
     pub(crate) sellers: Option<Vec<String>>,
-    /// Maximum number of CPU cores that the member's jobs use at once; 0 means no limit.
-    #[arg(long, value_name = "N")]
+    /// Maximum number of CPU cores that the member's jobs use at once; "any" or 0 means no limit.
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
     pub(crate) cores: Option<u32>,
-    /// Maximum number of GPUs that the member's jobs use at once; 0 means no limit.
-    #[arg(long, value_name = "N")]
+    /// Maximum number of GPUs that the member's jobs use at once; "any" or 0 means no limit.
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
     pub(crate) gpus: Option<u32>,
     /// Fair-share weight among the team's members, from 1 to 1000 [default: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) weight: Option<u32>,
+}
+
+fn parse_limit(text: &str) -> Result<u32, &'static str> {
+    if text == "any" { Ok(0) } else { text.parse().map_err(|_| "give a whole number, or \"any\"") }
 }
 
 /// The expiry of a key, as the user has written it.

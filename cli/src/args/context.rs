@@ -9,7 +9,7 @@ pub(crate) struct LoginArgs {
     /// fingerprint of the cluster's CA certificate. The fingerprint may be omitted with --tls-ca,
     /// or for a cluster without TLS on this machine.
     /// With --sso, the whole argument may be omitted to sign on to a stored context again.
-    #[arg(value_name = "ADDRESS#FINGERPRINT", required_unless_present = "sso")]
+    #[arg(value_name = "ADDRESS#FINGERPRINT", required_unless_present_any = ["sso", "sign_out"])]
     pub(crate) address: Option<String>,
     /// Name of the context; by default the host of the first address.
     #[arg(long)]
@@ -23,6 +23,12 @@ pub(crate) struct LoginArgs {
     /// Print a link for a browser on any device, and ask for the code that it then shows.
     #[arg(long, requires = "sso")]
     pub(crate) no_browser: bool,
+    /// Delete the context's keys from single sign-on from this computer. An account's own key is never deleted.
+    ///
+    /// Encrypted volumes that these keys have created become unreadable, and only the team's own key can
+    /// still read their encrypted jobs. `account backup FILE` saves the current key first.
+    #[arg(long, conflicts_with_all = ["address", "sso"])]
+    pub(crate) sign_out: bool,
 }
 
 #[derive(Debug, Subcommand)]

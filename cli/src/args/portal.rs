@@ -36,7 +36,8 @@ pub(crate) enum PortalCommand {
         /// Label, name or e-mail address of the person.
         #[arg(required_unless_present = "all")]
         person: Option<String>,
-        /// Readmit everybody, which is needed after a team has revoked the portal's own key.
+        /// Readmit everybody who was revoked together with the portal's own key. People who were revoked
+        /// individually are skipped.
         #[arg(long, conflicts_with = "person")]
         all: bool,
         #[command(flatten)]

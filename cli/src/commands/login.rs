@@ -6,6 +6,7 @@ mod sso;
 
 use crate::{
     args::LoginArgs,
+    confirm,
     contexts::{self, ContextRecord, ContextStore, FILE_BYTES_MAX},
     keys,
     output::{self, Format},
@@ -36,6 +37,9 @@ pub(crate) async fn run(
     (own_key, tls_ca): (Option<&Path>, Option<&Path>),
     format: Format,
 ) -> Result<()> {
+    if args.sign_out {
+        return sign_out(args.name.clone(), format);
+    }
     let own_signer = own_key.filter(|_| !args.sso).map(keys::read).transpose()?;
     let store = ContextStore::of_user()?;
     let (name, mut cluster, authority) = match &args.address {
@@ -90,6 +94,47 @@ pub(crate) async fn run(
 
     (value["context"], value["cluster"], value["file"]) = (json!(name), json!(cluster), json!(key));
     output::show(format, &value, || format!("context  {name}\n{text}"));
+    Ok(())
+}
+
+/// Deletes the sign-on keys of the context of this name, or of the current one. The cluster is not contacted.
+fn sign_out(name: Option<String>, format: Format) -> Result<()> {
+    let store = ContextStore::of_user()?;
+    let name = name.or_else(|| store.current()).ok_or_else(|| {
+        Error::usage("there is no current context to sign out of")
+            .with_hint(": name one with --name")
+    })?;
+    contexts::check_name(&name)?;
+    let deleted = store.sign_on_keys(&name);
+    if deleted.is_empty() {
+        store.require(&name)?;
+    } else {
+        confirm::announce(
+            &format!(
+                "This deletes the sign-on keys of the context {name}. {}",
+                sso::DELETION_WARNING
+            ),
+            false,
+        )?;
+    }
+    deleted.iter().try_for_each(|file| store.delete_sign_on_key(&name, file))?;
+    let kept = Some(store.key_path(&name)).filter(|file| file.exists());
+    output::show(format, &json!({ "context": name, "deleted": deleted, "kept": kept }), || {
+        let text = if deleted.is_empty() {
+            format!("The context {name} has no sign-on key.")
+        } else {
+            format!(
+                "The sign-on keys of the context {name} were deleted. Sign out of your identity provider in the browser too."
+            )
+        };
+        match &kept {
+            Some(file) => format!(
+                "{text}\nThe key in {} was kept, because a sign-on did not write it.",
+                file.display()
+            ),
+            None => text,
+        }
+    });
     Ok(())
 }
 

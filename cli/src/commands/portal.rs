@@ -5,7 +5,7 @@ use crate::{args::PortalCommand, output, stdin};
 use matrixai_client::{Error, Result, format::count};
 use matrixai_portal::{
     Portal, Settings,
-    people::{self, Erased, Person},
+    people::{self, Erased, Membership, MembershipStatus, Person, Readmission},
 };
 use matrixai_protocol::calendar::format_utc;
 use serde_json::{Value, json};
@@ -26,15 +26,24 @@ pub(crate) async fn run(context: &CliContext, subcommand: PortalCommand) -> Resu
         }
         PortalCommand::Readmit { person, config, all: _ } => {
             let settings = Settings::read(&config.config)?;
-            let readmitted =
+            let Readmission { readmitted, skipped } =
                 people::readmit(&settings, context.client().await?, person.as_deref()).await?;
+            for (Person { label, name, .. }, team) in &skipped {
+                output::note(&format!(
+                    "{label} ({}) was skipped, because the team {team} has revoked this person individually. `matrixai portal readmit {label}` lifts that revocation.",
+                    output::one_line(name)
+                ));
+            }
             let value =
-                readmitted.iter().map(|(label, team)| json!({ "member": label, "team": team }));
+                readmitted.iter().map(|(of, team)| json!({ "member": of.label, "team": team }));
             output::show(context.format, &value.collect(), || match readmitted.as_slice() {
+                [] if !skipped.is_empty() => "Nobody was readmitted.".to_owned(),
                 [] => "There was no revocation to lift.".to_owned(),
                 all => all
                     .iter()
-                    .map(|(label, team)| format!("{label} can sign on to the team {team} again.\n"))
+                    .map(|(of, team)| {
+                        format!("{} can sign on to the team {team} again.\n", of.label)
+                    })
                     .collect(),
             });
             Ok(())
@@ -68,8 +77,17 @@ fn list(context: &CliContext, settings: &Settings) -> Result<()> {
     let people = people::list(settings)?;
     let teams =
         |person: &Person| Vec::from_iter(person.memberships.iter().map(|of| of.team.clone()));
+    let statuses = |person: &Person| -> Value {
+        person.memberships.iter().map(|of| (of.team.clone(), of.status.as_str())).collect()
+    };
+    let marked = |Membership { team, status, .. }: &Membership| match status {
+        MembershipStatus::Member => team.clone(),
+        MembershipStatus::Left => format!("{team} (left)"),
+        MembershipStatus::Revoked => format!("{team} (revoked)"),
+        MembershipStatus::RevokedWithPortalKey => format!("{team} (revoked with the portal's key)"),
+    };
     let value: Value = (people.iter())
-        .map(|of| json!({ "member": of.label, "name": of.name, "email": of.email, "teams": teams(of), "signed_on_ms": of.signed_on_ms }))
+        .map(|of| json!({ "member": of.label, "name": of.name, "email": of.email, "teams": teams(of), "team_status": statuses(of), "signed_on_ms": of.signed_on_ms }))
         .collect();
     output::show(context.format, &value, || {
         if people.is_empty() {
@@ -80,7 +98,7 @@ fn list(context: &CliContext, settings: &Settings) -> Result<()> {
                 of.label.clone(),
                 of.name.clone(),
                 of.email.clone(),
-                teams(of).join(", "),
+                Vec::from_iter(of.memberships.iter().map(marked)).join(", "),
                 format_utc(of.signed_on_ms),
             ]
         };
@@ -99,7 +117,9 @@ async fn erase(context: &CliContext, settings: &Settings, person: &str) -> Resul
     output::show(context.format, &value, || {
         let subscriptions = count(subscriptions as u64, "subscription");
         let Some(label) = &label else {
-            return format!("The portal has deleted {subscriptions} of this address.");
+            return format!(
+                "The portal has deleted {subscriptions} of this address. No person was erased, because nobody has signed on with this address. `matrixai portal people` lists the people."
+            );
         };
         let mut text = format!(
             "The portal has deleted the name and the address of {label}, and {subscriptions}."

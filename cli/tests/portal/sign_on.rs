@@ -12,6 +12,7 @@ use crate::harness::{
 };
 use serde_json::{Value, json};
 use std::{
+    fs,
     io::{BufRead as _, BufReader, Write as _},
     process::{Child, Stdio},
 };
@@ -113,6 +114,7 @@ fn finish(mut child: Child, code: &str) -> Value {
     if !code.is_empty() {
         writeln!(input, "{code}").unwrap();
     }
+    drop(input);
     serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap()
 }
 
@@ -138,7 +140,7 @@ fn groups_decide_the_teams_and_roles_of_a_person_who_keeps_one_label() {
     lab.issue(&["students", "speech"], &Value::Null);
     let server = Person::newcomer(lab.cluster.home.path(), "server");
     let (child, link) = lab.begin(&server, "--no-browser");
-    let second = finish(child, &shown_code(&browse(&link)).to_lowercase());
+    let second = finish(child, &format!("mistyped\n{}", shown_code(&browse(&link)).to_lowercase()));
     assert_eq!(
         [&second["member"], &second["role"]],
         [&first["member"], &json!("submit")],
@@ -237,6 +239,7 @@ fn a_revocation_lasts_until_readmission_and_an_erasure_leaves_no_personal_data()
         lab.ann.json("notify add --on disputes --email ann@example.org", "")["confirmed"],
         true
     );
+    assert_eq!(lab.ann.refusal("notify add --email Ann@Example.ORG"), "subscription_exists");
     let people = lab.operate(&["people"]);
     assert_eq!([&people[0]["member"], &people[0]["name"]], [&label, "Ann Ångström"]);
     let personal = ["Ångström", "ann@example.org", "subject-4711", "private-token"];
@@ -264,4 +267,140 @@ fn a_revocation_lasts_until_readmission_and_an_erasure_leaves_no_personal_data()
     until("the portal is unhealthy", || health().0 == 503);
     assert!(health().1.contains("reader key (key_revoked)"), "{:?}", health());
     assert_eq!(lab.portal.metric("healthy"), 0.0);
+}
+
+#[test]
+fn a_revoked_portal_key_affects_one_team_and_its_replacement_keeps_individual_revocations() {
+    let mut lab = Laboratory::new();
+    let [bob, cy] = ["bob", "cy"].map(|name| Person::newcomer(lab.cluster.home.path(), name));
+    lab.issue(&["students"], &json!({ "sub": "cy", "name": "Cy" }));
+    let cy_label = lab.login(&cy, "")["member"].as_str().unwrap().to_owned();
+    lab.issue(&["students"], &json!({ "sub": "bob", "name": "Bob" }));
+    let bob_label = lab.login(&bob, "")["member"].clone();
+    lab.issue(&["students", "speech"], &Value::Null);
+    let label = lab.login(&lab.ann, "")["member"].as_str().unwrap().to_owned();
+    lab.vision.stdout_of("access revoke", &label);
+    assert_eq!(lab.login(&lab.ann, "--team vision")["error"]["code"], "access_revoked");
+    until("the portal has recorded the revocation", || {
+        lab.operate(&["people"])[0]["team_status"]["vision"] == "revoked"
+    });
+
+    // The portal misses Cy's revocation. Its revoked key is also the one with which it has read the closed network.
+    lab.portal = lab.portal.restart(&lab.cluster, || {
+        lab.vision.stdout_of("access revoke", &cy_label);
+        lab.vision.stdout_of("access revoke portal", "");
+    });
+    assert!(lab.portal.log().contains("Nobody can sign on to the team \"vision\""));
+    assert_eq!(lab.login(&lab.ann, "--team vision")["error"]["code"], "team_unavailable");
+    assert_eq!(lab.login(&lab.ann, "--team speech")["role"], "read");
+
+    fs::remove_file(lab.vision.directory.join("portal.key")).unwrap();
+    lab.vision.stdout_of("access add portal --role admin --daily-budget 1 --out portal.key", "");
+    lab.portal = lab.portal.restart(&lab.cluster, || {});
+    assert!(lab.portal.log().contains("has lower limits than the group \"students\""));
+    let config = lab.portal.directory.join("portal.toml");
+    let all =
+        lab.vision.run("--output=json portal readmit --all --config", config.to_str().unwrap());
+    assert!(all.stderr.contains(&format!("{label} (Ann Ångström) was skipped")), "{all:?}");
+    assert!(all.stderr.contains(&format!("{cy_label} (Cy) was skipped")), "{all:?}");
+    assert_eq!(
+        serde_json::from_str::<Value>(&all.stdout).unwrap(),
+        json!([{ "member": bob_label, "team": "vision" }])
+    );
+    assert_eq!(lab.login(&lab.ann, "--team vision")["error"]["code"], "access_revoked");
+    lab.issue(&["students"], &json!({ "sub": "bob", "name": "Bob" }));
+    assert_eq!(lab.login(&bob, "")["member"], bob_label);
+}
+
+#[test]
+fn a_former_admin_loses_the_added_members_and_keeps_the_subscriptions() {
+    let (lab, receiver) = (Laboratory::new(), Receiver::start());
+    let has_spare = || lab.vision.stdout_of("access list", "").contains("spare");
+    let add_spare = |file: &str| {
+        lab.issue(&["heads"], &Value::Null);
+        lab.login(&lab.ann, "");
+        lab.ann.stdout_of("access add spare --role admin --out", file);
+        lab.login(&lab.ann, "");
+        assert!(has_spare());
+    };
+    add_spare("first.key");
+    lab.issue(&["students"], &Value::Null);
+    assert_eq!(lab.login(&lab.ann, "")["role"], "submit");
+    assert!(!has_spare());
+
+    add_spare("second.key");
+    let hook = lab.ann.json("notify add --webhook", &receiver.url);
+    let mut provider = lab.provider.state.lock().unwrap();
+    provider.claims = json!({ "sub": "subject-4711", "roles": ["heads"] });
+    provider.user_info = json!({ "sub": "subject-4711" });
+    drop(provider);
+    assert_eq!(lab.login(&lab.ann, "")["error"]["code"], "no_team");
+    assert!(!has_spare());
+    until("the person has left the team", || {
+        lab.operate(&["people"])[0]["team_status"]["vision"] == "left"
+    });
+    let log = lab.portal.log();
+    for part in ["The claim \"groups\" is absent", "\"roles\"", "with the groups [] (no_team)"] {
+        assert!(log.contains(part), "{log}");
+    }
+    lab.issue(&["students"], &Value::Null);
+    lab.login(&lab.ann, "");
+    assert_eq!(lab.ann.json("notify list", "")[0]["id"], hook["id"]);
+}
+
+#[test]
+fn the_limits_of_the_portals_key_bound_a_grant_and_a_failed_grant_is_reported() {
+    let lab = Laboratory::new();
+    lab.vision.stdout_of("access update portal --cores 8 --gpus 2 --daily-budget 3", "");
+    lab.issue(&["students"], &Value::Null);
+    let label = lab.login(&lab.ann, "")["member"].as_str().unwrap().to_owned();
+    let limits = || {
+        let table = lab.vision.stdout_of("access list", "");
+        let row = table.lines().find(|line| line.starts_with(&label)).unwrap();
+        let cells = Vec::from_iter(row.split_whitespace());
+        (cells[2].parse::<f64>().unwrap(), cells[5..7].join(" "))
+    };
+    assert_eq!(limits(), (3.0, "8 2".to_owned()));
+    lab.vision.stdout_of("access update portal --cores any --gpus any --daily-budget 9", "");
+    lab.login(&lab.ann, "");
+    assert_eq!(limits(), (5.0, "any any".to_owned()));
+
+    // The team revokes the person between the provider's answer and the grant.
+    let (child, link) = lab.begin(&lab.ann, "--no-browser");
+    let page = browse(&link);
+    lab.vision.stdout_of("access revoke", &label);
+    assert_eq!(finish(child, shown_code(&page))["error"]["code"], "access_revoked");
+    let grants = |result| lab.portal.metric(&format!("grants_total{{result=\"{result}\"}}"));
+    assert_eq!(["ok", "failed"].map(grants), [2.0, 1.0]);
+    assert!(lab.portal.log().contains("could not grant a key for the team \"vision\""));
+}
+
+#[test]
+fn a_shared_computer_keeps_no_sign_on_key_of_an_earlier_person() {
+    let lab = Laboratory::new();
+    let (computer, address) = (&lab.ann, &lab.cluster.addresses()[0]);
+    let use_own_key = || {
+        computer
+            .json(&format!("login {address} --name lab --key"), lab.vision.key.to_str().unwrap())
+    };
+    let file = use_own_key()["file"].as_str().unwrap().to_owned();
+    let read = || fs::read_to_string(&file).unwrap().trim().lines().last().unwrap().to_owned();
+    let copies = |key: &str| files_with(&computer.directory, key).len();
+    let own = read();
+    let sign_on = |subject: &str, team: &str| {
+        lab.issue(&["students", "speech"], &json!({ "sub": subject }));
+        assert_eq!(lab.login(computer, &format!("--team {team}"))["team"], team);
+        read()
+    };
+    let ann = [sign_on("ann", "speech"), sign_on("ann", "vision")];
+    assert_eq!([copies(&ann[0]), copies(&ann[1])], [1, 2]);
+    let bob = sign_on("bob", "vision");
+    assert_eq!([copies(&ann[0]), copies(&ann[1]), copies(&bob)], [0, 0, 2]);
+    computer.stdout_of("login --sign-out", "");
+    assert_eq!([copies(&bob), copies(&own)], [0, 1]);
+
+    let bob = sign_on("bob", "vision");
+    use_own_key();
+    computer.stdout_of("login --sign-out", "");
+    assert_eq!((copies(&bob), read()), (0, own));
 }

@@ -79,7 +79,11 @@ impl Notifications {
         listed.retain(|of| caller.manages(of));
         let affected = match parse::<NotifyRequest>(&payload)? {
             NotifyRequest::Add { target, topics, balance_below } => {
-                if listed.iter().any(|of| caller.owns(of) && of.record.target == target) {
+                let is_same = |other: &Target| match (other, &target) {
+                    (Target::Email(old), Target::Email(new)) => old.eq_ignore_ascii_case(new),
+                    (old, new) => old == new,
+                };
+                if listed.iter().any(|of| caller.owns(of) && is_same(&of.record.target)) {
                     return Err(refusal(
                         "subscription_exists",
                         "You have already subscribed this receiver. Remove that subscription first.",

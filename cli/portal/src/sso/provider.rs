@@ -31,6 +31,8 @@ const METADATA_LIFETIME: Duration = Duration::from_secs(300);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// The number of characters that are kept of a name, an address and the cause of an error.
 const TEXT_CHARS_MAX: usize = 256;
+/// The number of groups or claims that one line of the log names.
+const LOGGED_NAMES_MAX: usize = 64;
 /// The accepted signatures, which are all asymmetric.
 const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::RsaSsaPkcs1V15Sha256,
@@ -62,6 +64,15 @@ pub(crate) struct Claims {
     pub(crate) email: String,
     pub(crate) is_email_verified: bool,
     pub(crate) groups: Vec<String>,
+    /// A line for the log, if the claim with the groups is absent.
+    pub(crate) groups_warning: Option<String>,
+}
+
+impl Claims {
+    /// Returns the list of groups for the log.
+    pub(super) fn groups_text(&self) -> String {
+        logged_names(self.groups.iter())
+    }
 }
 
 /// The values that tie the provider's answer to one authorization request.
@@ -144,13 +155,7 @@ impl Provider {
             .request(&http)
             .map_err(|error| match error {
                 RequestTokenError::ServerResponse(response) => {
-                    let reason = shortened(response.error().as_ref());
-                    refusal(
-                        "provider_refused",
-                        format!(
-                            "The identity provider has refused the authorization code ({reason})."
-                        ),
-                    )
+                    refused("the authorization code", &shortened(response.error().as_ref()))
                 }
                 error => unavailable(&error),
             })?;
@@ -198,6 +203,13 @@ impl Provider {
             email: text("email").unwrap_or_default(),
             is_email_verified: all["email_verified"] == true || all["email_verified"] == "true",
             groups: groups(&all, &self.settings.groups_claim),
+            groups_warning: claim(&all, &self.settings.groups_claim).is_none().then(|| {
+                format!(
+                    "The claim {:?} is absent from a sign-on, whose claims are {}. Check sso.groups_claim and sso.scopes.",
+                    self.settings.groups_claim,
+                    logged_names(all.as_object().into_iter().flat_map(Map::keys))
+                )
+            }),
         })
     }
 
@@ -266,6 +278,29 @@ fn groups(all: &Value, name: &str) -> Vec<String> {
         Some(Value::String(group)) => vec![group.clone()],
         _ => Vec::new(),
     }
+}
+
+fn logged_names<'a>(mut names: impl Iterator<Item = &'a String>) -> String {
+    let listed: Vec<String> =
+        names.by_ref().take(LOGGED_NAMES_MAX).map(|name| shortened(name)).collect();
+    match names.count() {
+        0 => format!("{listed:?}"),
+        more => format!("{listed:?} and {more} more"),
+    }
+}
+
+/// Returns the error for the provider's refusal of a request, whose reason is an OAuth error code.
+pub(super) fn refused(request: &str, reason: &str) -> Error {
+    let remedy = match reason {
+        "invalid_client" | "unauthorized_client" => {
+            " The operator must check the portal's settings sso.client_id and sso.client_secret_file."
+        }
+        _ => "",
+    };
+    refusal(
+        "provider_refused",
+        format!("The identity provider has refused {request} ({reason}).{remedy}"),
+    )
 }
 
 fn rejection(error: &ClaimsVerificationError) -> Error {

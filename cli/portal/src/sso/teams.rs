@@ -1,15 +1,22 @@
 //! Maps a person's groups to teams, and keeps the person's members in the ledger consistent with them.
 
 use super::Claims;
-use crate::{api::Granted, ledger, refusal, settings::TeamRule, shared::Shared};
+use crate::{
+    api::{Granted, RefusedTeam},
+    ledger, refusal,
+    settings::TeamRule,
+    shared::Shared,
+};
 use matrixai_client::{
-    Client, Error, Result, Signer, keys, rpc,
+    Client, Error, ErrorKind, Result, Signer, keys, rpc,
     v1::{self, command::Kind},
 };
 use matrixai_protocol::money::units;
 
 /// The group of a rule that admits everybody whom the provider signs on.
 const EVERYBODY: &str = "*";
+/// The expiry of the keys of a person who has left a team's groups.
+pub(super) const LONG_AGO_MS: u64 = 1;
 
 /// A rule of the configuration, with the key that manages its team's members.
 pub(crate) struct Team {
@@ -18,33 +25,66 @@ pub(crate) struct Team {
     pub(crate) signer: Signer,
 }
 
+/// The most that the portal's key can grant under a rule at the moment.
+struct Grantable {
+    terms: v1::MemberTerms,
+    expires_ms: u64,
+}
+
 impl Team {
-    /// Reads a rule's key, and checks that it can grant the rule's role and budget.
+    /// Reads a rule's key and finds its account. The key need not be valid any longer.
     pub(crate) async fn load(client: &Client, rule: &TeamRule) -> Result<Self> {
         let signer = keys::read(&rule.key_file)?;
-        let file = rule.key_file.display();
-        let account = ledger::account_of_key(client, &signer.public_key())
-            .await
-            .map_err(|error| error.context(&file))?;
-        if let Some(own) = account.member.and_then(|member| member.terms) {
-            if own.role != "admin" {
-                return Err(Error::usage(format!(
-                    "{file} has the role {}, but the portal needs a key with the role admin",
-                    own.role
-                )));
-            }
-            if units(&own.daily_budget) < units(&rule.terms()?.daily_budget) {
-                return Err(Error::usage(format!(
-                    "{file} has a smaller daily budget than the group {:?} is to get",
-                    rule.group
-                ))
-                .with_hint(": raise it with `matrixai access update`"));
-            }
-        }
+        let account = client.account(&signer.public_key()).await.map_err(|error| {
+            let error = match error.name() {
+                ledger::NOT_FOUND => refusal("invalid_key", "The key belongs to no account."),
+                _ => error,
+            };
+            error.context(rule.key_file.display())
+        })?;
         Ok(Self { rule: rule.clone(), account: account.id, signer })
     }
 
-    pub(super) async fn load_all(client: &Client, rules: &[TeamRule]) -> Result<Vec<Self>> {
+    /// Returns the rule's terms within the limits of the portal's own key, or refuses with `team_unavailable`.
+    async fn grantable(&self, client: &Client) -> Result<Grantable> {
+        let unavailable = |reason: &str| {
+            refusal(
+                "team_unavailable",
+                format!(
+                    "Nobody can sign on to the team {:?}, because the portal's key for it {reason}. The operator must renew or replace that key.",
+                    self.rule.name
+                ),
+            )
+        };
+        let (own_key, mut terms) = (self.signer.public_key(), self.rule.terms()?);
+        let account = client.account(&own_key).await?;
+        let own = match (account.key_status.as_str(), account.member) {
+            ("valid", Some(member)) => member,
+            ("", _) if account.key == own_key => {
+                return Ok(Grantable { terms, expires_ms: u64::MAX });
+            }
+            ("expired", _) => return Err(unavailable("has expired")),
+            _ => return Err(unavailable("was revoked or replaced")),
+        };
+        let limits = own.terms.unwrap_or_default();
+        if limits.role != "admin" {
+            return Err(unavailable("does not have the role admin"));
+        }
+        if units(&limits.daily_budget) < units(&terms.daily_budget) {
+            terms.daily_budget = limits.daily_budget;
+        }
+        // Zero means that there is no limit.
+        let stricter = |a: u32, b: u32| if a == 0 || b == 0 { a.max(b) } else { a.min(b) };
+        terms.cores_max = stricter(terms.cores_max, limits.cores_max);
+        terms.gpus_max = stricter(terms.gpus_max, limits.gpus_max);
+        let expires_ms =
+            own.keys.iter().find(|of| of.key == own_key).map_or(u64::MAX, ledger::expiry_ms);
+        Ok(Grantable { terms, expires_ms })
+    }
+
+    /// Loads all rules, and logs a warning for each one that its key cannot grant in full.
+    pub(super) async fn load_all(shared: &Shared, rules: &[TeamRule]) -> Result<Vec<Self>> {
+        let client = &shared.client;
         let mut teams: Vec<Self> = Vec::new();
         for rule in rules {
             let team = Self::load(client, rule).await?;
@@ -55,6 +95,18 @@ impl Team {
                     "the teams {:?} and {:?} are the same account: give their entries one name",
                     other.rule.name, rule.name
                 )));
+            }
+            let file = rule.key_file.display();
+            match team.grantable(client).await {
+                Ok(grantable) if grantable.terms == rule.terms()? => {}
+                Ok(_) => (shared.log)(&format!(
+                    "Warning: The key in {file} has lower limits than the group {:?} of the team {:?}, so that group gets the key's limits. `matrixai access update` raises them.",
+                    rule.group, rule.name
+                )),
+                Err(error) if error.kind() == ErrorKind::Refused => {
+                    (shared.log)(&format!("Warning about {file}: {}", error.message()));
+                }
+                Err(error) => return Err(error),
             }
             teams.push(team);
         }
@@ -70,21 +122,10 @@ impl Team {
         lifetime_ms: u64,
     ) -> Result<Granted> {
         let (Shared { client, store, .. }, own_key) = (shared, self.signer.public_key());
-        let own =
-            ledger::account_of_key(client, &own_key).await.map_err(|error| match error.name() {
-                "invalid_key" => {
-                    Error::usage(format!("{} is no longer valid", self.rule.key_file.display()))
-                }
-                _ => error,
-            })?;
-        let own_expiry_ms = own
-            .member
-            .iter()
-            .flat_map(|of| &of.keys)
-            .find(|of| of.key == own_key)
-            .map_or(u64::MAX, ledger::expiry_ms);
-        let expires_ms = own_expiry_ms.min(client.ledger_ms().await? + lifetime_ms);
-        let (label, terms) = (store.save_person(claims)?, self.rule.terms()?);
+        let Grantable { terms, expires_ms } = self.grantable(client).await?;
+        let now_ms = client.ledger_ms().await?;
+        let expires_ms = expires_ms.min(now_ms + lifetime_ms);
+        let label = store.save_person(claims)?;
         let mut commands =
             vec![update(&label, terms.clone(), vec![v1::DelegatedKey { expires_ms, ..key }])];
         if store.verified_email(&self.account, &label)?.is_some() {
@@ -102,7 +143,7 @@ impl Team {
                 rpc::refusal(refused)
             });
         }
-        store.add_membership(&label, &self.account, &self.rule.name)?;
+        store.add_membership(&label, &self.account, &self.rule.name, &own_key, now_ms)?;
         (shared.log)(&format!(
             "{label} has signed on to the team {:?} with the role {}.",
             self.rule.name, self.rule.role
@@ -117,76 +158,135 @@ impl Team {
     }
 }
 
-/// Applies a person's current groups to all teams that the person has joined before, and returns the
-/// positions of the rules under which the person may get a key.
+/// Applies a person's current groups to all teams that the person has joined before. Returns the positions
+/// of the rules under which the person may get a key, and the teams that refuse the person despite a
+/// matching group. One team's refusal does not affect the others.
 pub(super) async fn reconcile(
     shared: &Shared,
     teams: &[Team],
     claims: &Claims,
-) -> Result<Vec<usize>> {
-    let mut admitted: Vec<usize> = Vec::new();
+) -> Result<(Vec<usize>, Vec<RefusedTeam>)> {
+    let mut matching: Vec<usize> = Vec::new();
     for (position, Team { rule, account, .. }) in teams.iter().enumerate() {
-        let is_first = admitted.iter().all(|earlier| teams[*earlier].account != *account);
+        let is_first = matching.iter().all(|earlier| teams[*earlier].account != *account);
         if is_first && (rule.group == EVERYBODY || claims.groups.contains(&rule.group)) {
-            admitted.push(position);
+            matching.push(position);
         }
     }
-    let has_team = !admitted.is_empty();
-    if let Some(person) = shared.store.person_of(claims)? {
-        for account in person.memberships.iter().map(|of| &of.account) {
-            let Some(member) = ledger::member(&shared.client, account, &person.label).await?.0
-            else {
-                admitted.retain(|position| teams[*position].account != *account);
-                continue;
-            };
-            let is_team = |team: &&Team| team.account == *account;
-            if let Some(team) = admitted.iter().map(|position| &teams[*position]).find(is_team) {
-                apply_terms(shared, team, &member).await?;
-            } else if let Some(team) = teams.iter().find(is_team) {
-                end_access(shared, team, member).await?;
+    let person = shared.store.person_of(claims)?;
+    let (label, memberships) = match &person {
+        Some(person) => (person.label.as_str(), person.memberships.as_slice()),
+        None => ("a new person", [].as_slice()),
+    };
+    for membership in memberships {
+        let is_team = |team: &&Team| team.account == membership.account;
+        if !matching.iter().any(|position| is_team(&&teams[*position]))
+            && let Some(team) = teams.iter().find(is_team)
+        {
+            match end_access(shared, team, label).await {
+                Err(error) if error.kind() == ErrorKind::Refused => (shared.log)(&format!(
+                    "The portal cannot end the keys of {label} in the team {:?}: {error}.",
+                    team.rule.name
+                )),
+                ended => ended?,
             }
         }
     }
-    match (admitted.is_empty(), has_team) {
-        (false, _) => Ok(admitted),
-        (true, true) => Err(revoked()),
-        (true, false) => Err(refusal(
-            "no_team",
-            "None of your groups belongs to a team. Ask the operator to add you to one.",
-        )),
+    let log_refusal = |error: &Error| {
+        (shared.log)(&format!(
+            "The portal has refused a sign-on of {label} with the groups {} ({}): {}",
+            claims.groups_text(),
+            error.name(),
+            error.message()
+        ));
+    };
+    let (mut admitted, mut refused) = (Vec::new(), Vec::new());
+    for position in matching {
+        let team = &teams[position];
+        let has_joined = memberships.iter().any(|of| of.account == team.account);
+        match apply_terms(shared, team, has_joined.then_some(label)).await {
+            Ok(()) => admitted.push(position),
+            Err(error) if error.kind() == ErrorKind::Refused => {
+                log_refusal(&error);
+                refused.push(RefusedTeam {
+                    team: team.rule.name.clone(),
+                    error: error.name().into(),
+                    message: error.message().into(),
+                });
+            }
+            Err(error) => return Err(error),
+        }
     }
+    if !admitted.is_empty() {
+        return Ok((admitted, refused));
+    }
+    if let Some(first) = refused.first() {
+        return Err(first.to_error());
+    }
+    let error = refusal(
+        "no_team",
+        "None of your groups belongs to a team. Ask the operator to add you to one.",
+    );
+    log_refusal(&error);
+    Err(error)
 }
 
-async fn apply_terms(shared: &Shared, team: &Team, member: &v1::Member) -> Result<()> {
-    let terms = team.rule.terms()?;
+/// Checks that a team can admit a person, and updates the person's member if the person has joined before.
+async fn apply_terms(shared: &Shared, team: &Team, label: Option<&str>) -> Result<()> {
+    let terms = team.grantable(&shared.client).await?.terms;
+    let Some(label) = label else { return Ok(()) };
+    let member =
+        ledger::member(&shared.client, &team.account, label).await?.0.ok_or_else(revoked)?;
     if member.terms.as_ref() != Some(&terms) {
-        shared.client.submit_one(&team.signer, update(&member.name, terms, Vec::new())).await?;
+        shared.client.submit_one(&team.signer, update(label, terms, Vec::new())).await?;
+    }
+    if team.rule.role != "admin" {
+        revoke_added_members(shared, team, label).await?;
     }
     Ok(())
 }
 
-/// Ends the keys and subscriptions of a person who has left a team's groups. The keys expire and are not
-/// revoked, so that a mistake at the provider does not make the person's encrypted jobs unreadable.
-async fn end_access(shared: &Shared, team: &Team, member: v1::Member) -> Result<()> {
-    const LONG_AGO_MS: u64 = 1;
+/// Ends the keys of a person who has left a team's groups. The keys expire and are not revoked, and the
+/// subscriptions stay, so that a mistake at the provider loses neither encrypted jobs nor subscriptions.
+async fn end_access(shared: &Shared, team: &Team, label: &str) -> Result<()> {
+    let Some(member) = ledger::member(&shared.client, &team.account, label).await?.0 else {
+        return Ok(());
+    };
     let keys = member.keys.into_iter().filter(|key| key.expires_ms != LONG_AGO_MS);
     let keys: Vec<_> =
         keys.map(|key| v1::DelegatedKey { expires_ms: LONG_AGO_MS, ..key }).collect();
     if !keys.is_empty() {
-        shared
-            .client
-            .submit_one(&team.signer, update(&member.name, member.terms.unwrap_or_default(), keys))
-            .await?;
+        // The member's former terms may exceed the present limits of the portal's key.
+        let role = member.terms.unwrap_or_default().role;
+        let terms = v1::MemberTerms { role, ..team.grantable(&shared.client).await?.terms };
+        shared.client.submit_one(&team.signer, update(label, terms, keys)).await?;
         (shared.log)(&format!(
-            "{} has left the groups of the team {:?}, so its keys have expired.",
-            member.name, team.rule.name
+            "{label} has left the groups of the team {:?}, so its keys have expired.",
+            team.rule.name
         ));
     }
-    let subscriptions = shared.store.subscriptions_of(&team.account)?;
-    subscriptions
-        .iter()
-        .filter(|of| of.member == member.name)
-        .try_for_each(|of| shared.store.unsubscribe(&of.id))
+    revoke_added_members(shared, team, label).await
+}
+
+/// Revokes the members that a former admin has added, with all that they have added. The portal cannot
+/// make their keys expire instead, because only a member's sponsor may change it.
+async fn revoke_added_members(shared: &Shared, team: &Team, label: &str) -> Result<()> {
+    let members = shared.client.members(&team.account).await?;
+    for member in members {
+        if member.sponsor != label {
+            continue;
+        }
+        let revocation = v1::RevokeAccess { name: member.name, keeps_members: false };
+        match shared.client.submit_one(&team.signer, Kind::RevokeAccess(revocation)).await {
+            Ok(_) => (shared.log)(&format!(
+                "The portal has revoked a member that {label} had added as an admin of the team {:?}.",
+                team.rule.name
+            )),
+            Err(error) if error.name() == "unknown_member" => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn update(label: &str, terms: v1::MemberTerms, keys: Vec<v1::DelegatedKey>) -> Kind {

@@ -13,7 +13,7 @@ use std::{
 };
 
 const FILE: &str = "portal.sqlite";
-const SCHEMA_VERSION: u32 = 1;
+const SCHEMA_VERSION: u32 = 2;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 const SCHEMA: &str = "
     CREATE TABLE cluster (id BLOB NOT NULL);
@@ -47,6 +47,12 @@ const SCHEMA: &str = "
     CREATE TABLE used_requests (id BLOB PRIMARY KEY, expires_ms INTEGER NOT NULL);
     CREATE INDEX used_requests_by_expiry ON used_requests (expires_ms);
 ";
+/// The changes from version 1 of the schema to version 2.
+const SCHEMA_2: &str = "
+    ALTER TABLE memberships ADD COLUMN portal_key BLOB NOT NULL DEFAULT x'';
+    ALTER TABLE memberships ADD COLUMN status TEXT NOT NULL DEFAULT 'member';
+    ALTER TABLE memberships ADD COLUMN granted_ms INTEGER NOT NULL DEFAULT 0;
+";
 
 #[derive(Debug)]
 pub(crate) struct Store(Mutex<Connection>);
@@ -68,7 +74,10 @@ impl Store {
         let version: u32 = store.write(|db| {
             let version = db.query_row("PRAGMA user_version", [], |row| row.get(0))?;
             if version == 0 {
-                db.execute_batch(&format!("{SCHEMA} PRAGMA user_version = {SCHEMA_VERSION};"))?;
+                db.execute_batch(SCHEMA)?;
+            }
+            if version < SCHEMA_VERSION {
+                db.execute_batch(&format!("{SCHEMA_2} PRAGMA user_version = {SCHEMA_VERSION};"))?;
             }
             Ok(version)
         })?;

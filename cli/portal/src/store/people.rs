@@ -21,6 +21,41 @@ pub struct Person {
 pub struct Membership {
     pub account: Vec<u8>,
     pub team: String,
+    /// The status that the portal has last observed in the ledger.
+    pub status: MembershipStatus,
+    /// The portal's public key for the team at the last time that the member existed.
+    pub(crate) portal_key: Vec<u8>,
+    /// The ledger time of the latest grant, in ms.
+    pub(crate) granted_ms: u64,
+}
+
+/// The status of a person in a team.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MembershipStatus {
+    Member,
+    /// The person has left the team's groups.
+    Left,
+    /// The team has revoked this person individually.
+    Revoked,
+    /// The person was revoked because the team has revoked the portal's key.
+    RevokedWithPortalKey,
+}
+
+impl MembershipStatus {
+    /// Returns the name in the database and in JSON output.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Member => "member",
+            Self::Left => "left",
+            Self::Revoked => "revoked",
+            Self::RevokedWithPortalKey => "revoked_with_portal_key",
+        }
+    }
+
+    fn parse(text: &str) -> Self {
+        let others = [Self::Member, Self::Left, Self::RevokedWithPortalKey];
+        others.into_iter().find(|status| status.as_str() == text).unwrap_or(Self::Revoked)
+    }
 }
 
 impl Store {
@@ -67,11 +102,29 @@ impl Store {
         self.read(|db| db.query_row(QUERY, (account, label), |row| row.get(0)).optional())
     }
 
-    pub(crate) fn add_membership(&self, label: &str, account: &[u8], team: &str) -> Result<()> {
+    pub(crate) fn add_membership(
+        &self,
+        label: &str,
+        account: &[u8],
+        team: &str,
+        portal_key: &[u8],
+        granted_ms: u64,
+    ) -> Result<()> {
         self.write(|db| {
             db.execute(
-                "INSERT OR REPLACE INTO memberships VALUES (?1, ?2, ?3)",
-                (label, account, team),
+                "INSERT OR REPLACE INTO memberships (label, account, team, portal_key, granted_ms) VALUES (?1, ?2, ?3, ?4, ?5)",
+                (label, account, team, portal_key, granted_ms.cast_signed()),
+            )
+            .map(drop)
+        })
+    }
+
+    /// Stores the status and the portal's key of a membership, unless it was removed meanwhile.
+    pub(crate) fn update_membership(&self, label: &str, new: &Membership) -> Result<()> {
+        self.write(|db| {
+            db.execute(
+                "UPDATE memberships SET status = ?3, portal_key = ?4 WHERE label = ?1 AND account = ?2",
+                (label, &new.account, new.status.as_str(), &new.portal_key),
             )
             .map(drop)
         })
@@ -104,8 +157,9 @@ impl Store {
 }
 
 fn select(db: &Connection, condition: &str, values: impl Params) -> rusqlite::Result<Vec<Person>> {
-    let mut teams =
-        db.prepare("SELECT account, team FROM memberships WHERE label = ?1 ORDER BY team")?;
+    let mut teams = db.prepare(
+        "SELECT account, team, status, portal_key, granted_ms FROM memberships WHERE label = ?1 ORDER BY team",
+    )?;
     let query = format!(
         "SELECT label, name, email, signed_on_ms FROM people WHERE {condition} ORDER BY name, label"
     );
@@ -113,7 +167,13 @@ fn select(db: &Connection, condition: &str, values: impl Params) -> rusqlite::Re
         .query_map(values, |row| {
             let label: String = row.get(0)?;
             let memberships = teams.query_map([&label], |of| {
-                Ok(Membership { account: of.get(0)?, team: of.get(1)? })
+                Ok(Membership {
+                    account: of.get(0)?,
+                    team: of.get(1)?,
+                    status: MembershipStatus::parse(&of.get::<_, String>(2)?),
+                    portal_key: of.get(3)?,
+                    granted_ms: number_at(of, 4)?,
+                })
             })?;
             let memberships = memberships.collect::<rusqlite::Result<_>>()?;
             Ok(Person {

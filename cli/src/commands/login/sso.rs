@@ -3,14 +3,14 @@
 //! A context keeps one key pair for each team, and a later sign-on renews it, so that encrypted jobs
 //! stay readable. Only the public key leaves this computer.
 
-use crate::{args::LoginArgs, contexts::ContextStore, keys, output};
+use crate::{args::LoginArgs, confirm, contexts::ContextStore, keys, output};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_client::{Client, Error, Result, Signer, access};
 use matrixai_portal::{
     PortalClient,
     api::{
         CODE_PARAMETER, GrantRequest, Granted, LOOPBACK_PATH, SIGN_ON_MS_MAX, SignOnProof,
-        TeamChoice,
+        SignedOnPerson, TeamChoice,
     },
 };
 use std::{
@@ -29,6 +29,9 @@ use tokio::{
 const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 const CODE_BYTES_MAX: u64 = 256;
+/// The number of times that a person may type the code of one sign-on.
+const CODE_ATTEMPTS_MAX: u32 = 5;
+pub(super) const DELETION_WARNING: &str = "Encrypted volumes that a deleted key has created are lost, and only the team's own key can read its encrypted jobs. `matrixai account backup FILE` saves the current key.";
 const RETURN_PAGE: &str = "<!doctype html><html lang=\"en\"><title>MatrixAI</title><p>You can close this page. Your terminal shows the result of the sign-on.</p></html>";
 
 /// The result of a sign-on.
@@ -48,13 +51,22 @@ pub(super) async fn sign_on(
     let portal = PortalClient::of(client).await?;
     let from_browser =
         if args.no_browser || !has_browser() { None } else { in_browser(&portal).await? };
-    let proof = match from_browser {
-        Some(proof) => proof,
+    let (identity, proof) = match from_browser {
+        Some(proof) => (portal.identity(&proof).await?, proof),
         None => by_hand(&portal).await?,
     };
-    let identity = portal.identity(&proof).await?;
     if identity.cluster_id != hex::encode(client.cluster_id()) {
         return Err(Error::refused("the portal belongs to another cluster").named("other_cluster"));
+    }
+    for refused in &identity.refused_teams {
+        match &args.team {
+            Some(wanted) if *wanted == refused.team => return Err(refused.to_error()),
+            Some(_) => {}
+            None => output::note(&output::one_line(&format!(
+                "The team {:?} has refused the sign-on. {}",
+                refused.team, refused.message
+            ))),
+        }
     }
     let team = choose(&identity.teams, args.team.as_deref(), (store, context))?;
     let account = account_id(team)
@@ -73,15 +85,31 @@ pub(super) async fn sign_on(
     store.create_directory(context)?;
     let granted = match portal.grant(&request(&keys::read_or_create(&file)?)).await {
         Err(error) if error.name() == "key_in_use" => {
-            let former = store.set_aside(&file)?;
-            output::note(&format!(
-                "This computer's former key cannot be renewed. It is kept in {}.",
-                former.display()
-            ));
+            confirm::announce(
+                &format!(
+                    "This computer's sign-on key was revoked or belongs to another person, so this sign-on deletes it. {DELETION_WARNING}"
+                ),
+                false,
+            )?;
+            store.delete_sign_on_key(context, &file)?;
             portal.grant(&request(&keys::create(&file)?)).await?
         }
         granted => granted?,
     };
+    if store.last_signed_on(context).is_some_and(|last| last != granted.member) {
+        let mut others = store.sign_on_keys(context);
+        others.retain(|other| *other != file);
+        if !others.is_empty() {
+            confirm::announce(
+                &format!(
+                    "Another person has signed on to other teams here before, so this sign-on deletes those keys. {DELETION_WARNING}"
+                ),
+                false,
+            )?;
+        }
+        others.iter().try_for_each(|other| store.delete_sign_on_key(context, other))?;
+    }
+    store.record_sign_on(context, &granted.member)?;
     if let Some(former) = store.select_key(context, &file)? {
         output::note(&format!("The context's former key is kept in {}.", former.display()));
     }
@@ -196,22 +224,32 @@ async fn receive_code(mut stream: TcpStream) -> io::Result<Option<String>> {
 }
 
 /// Lets the user open the link on any device, and type the code that the portal shows there.
-async fn by_hand(portal: &PortalClient) -> Result<SignOnProof> {
+async fn by_hand(portal: &PortalClient) -> Result<(SignedOnPerson, SignOnProof)> {
     let started = portal.start(None).await?;
     output::note(&format!(
         "Open this address in a browser on any device, and sign on:\n  {}",
         started.url
     ));
-    output::prompt("Enter the code that the browser then shows: ");
-    let mut code = String::new();
-    io::stdin()
-        .lock()
-        .take(CODE_BYTES_MAX)
-        .read_line(&mut code)
-        .map_err(|error| Error::local("read the code", error))?;
-    if code.trim().is_empty() {
-        return Err(Error::usage("no code was entered")
-            .with_hint(": an unattended program needs a key from `matrixai access add`"));
+    let mut failure = Error::usage("no code was entered")
+        .with_hint(": an unattended program needs a key from `matrixai access add`");
+    let mut prompt = "Enter the code that the browser then shows: ";
+    for _ in 0..CODE_ATTEMPTS_MAX {
+        output::prompt(prompt);
+        let mut code = String::new();
+        io::stdin()
+            .lock()
+            .take(CODE_BYTES_MAX)
+            .read_line(&mut code)
+            .map_err(|error| Error::local("read the code", error))?;
+        if code.trim().is_empty() {
+            break;
+        }
+        let proof = SignOnProof { id: started.id.clone(), code: code.trim().to_owned() };
+        match portal.identity(&proof).await {
+            Err(error) if error.name() == "unknown_sign_on" => failure = error,
+            identity => return Ok((identity?, proof)),
+        }
+        prompt = "This code is wrong or has expired. Enter it again, or press Enter to give up: ";
     }
-    Ok(SignOnProof { id: started.id, code: code.trim().to_owned() })
+    Err(failure)
 }
