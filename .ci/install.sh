@@ -3,7 +3,7 @@
 
 venv=$cache/venv
 system_packages=(
-    binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
+    binutils bubblewrap busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
     passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
     containernetworking-plugins glewlwyd libfaketime libpython3.11-testsuite openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc

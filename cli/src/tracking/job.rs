@@ -99,7 +99,7 @@ impl Cursor {
             if self.evaluated.last().is_none_or(|(last, _)| *last < round.round) {
                 self.evaluated.push((round.round, round.weights.clone()));
                 record.eval.loss = reading.held_back_loss_e6.map(loss);
-                record.eval.tally = tallies.evaluated.map(Into::into);
+                record.eval.tally = tallies.evaluated.filter(|of| of.examples > 0).map(Into::into);
                 records.pop_if(|last| last.step == step);
                 records.push(record);
             }
