@@ -93,7 +93,8 @@ prepare() {
 
 # Builds the tests of the whole workspace. The test runner later needs only these lists, so clippy can hold cargo's lock meanwhile.
 build_tests() {
-    cargo-nextest nextest list --workspace --tests --locked --list-type binaries-only --message-format json > "$target/test-programs.json"
+    # The other profiles are defined only in the configuration that `rust_tests` writes.
+    NEXTEST_PROFILE=default cargo-nextest nextest list --workspace --tests --locked --list-type binaries-only --message-format json > "$target/test-programs.json"
     cargo metadata --format-version 1 --locked --no-deps > "$target/test-packages.json"
 }
 
