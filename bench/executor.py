@@ -21,12 +21,12 @@ from contextlib import ExitStack
 from typing import Any
 
 import distributed
-import joblib
+import joblib  # type: ignore[import-untyped]
 import matrixai
 import numpy
-from sklearn.datasets import make_classification
-from sklearn.ensemble import GradientBoostingClassifier
-from sklearn.model_selection import GridSearchCV
+from sklearn.datasets import make_classification  # type: ignore[import-untyped]
+from sklearn.ensemble import GradientBoostingClassifier  # type: ignore[import-untyped]
+from sklearn.model_selection import GridSearchCV  # type: ignore[import-untyped]
 
 ROUNDS = 3
 TIMEOUT_S = 300

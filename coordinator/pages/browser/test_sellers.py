@@ -21,9 +21,16 @@ MODULE = bytes.fromhex(
 
 @pytest.fixture(scope="module")
 def market(network: Network) -> Iterator[Network]:
-    """A separate cluster, because the members of a pool could not verify each other in later tests."""
+    """A separate cluster, whose machines these tests rent."""
     with ExitStack() as children:
         yield Network(network.program, network.computer("sellers").folder, children)
+
+
+@pytest.fixture
+def unused_market(network: Network) -> Iterator[Network]:
+    """A cluster whose sellers have no locked pay, which would keep them from joining a pool for an hour."""
+    with ExitStack() as children:
+        yield Network(network.program, network.computer("pooling").folder, children)
 
 
 def test_the_form_starts_verified_programs(market: Network, visit: Callable[..., Visitor]) -> None:
@@ -138,7 +145,8 @@ def test_a_plain_program_is_told_to_name_an_image(market: Network, visit: Callab
     buyer.sees("run programs only in containers")
 
 
-def test_a_pool_is_one_seller_on_the_market(market: Network, visit: Callable[..., Visitor]) -> None:
+def test_a_pool_is_one_seller_on_the_market(unused_market: Network, visit: Callable[..., Visitor]) -> None:
+    market = unused_market
     operator, row = market.computer("operator"), f"#pool-{LONGEST_NAME}"
     operator.run("account", "new")
     operator.run("pool", "create", LONGEST_NAME, "--price=2", "--fee=10", f'--admit=cores > 0 || region == "{MARKUP}"')

@@ -14,11 +14,11 @@ HOUSES = "area;street;kind\n" + "".join(
 )
 
 
-def amount(visitor: Visitor, row: str, words: str) -> float:
-    """Returns the amount of MAI that follows `words` in the statement line that contains `row`."""
+def amount(visitor: Visitor, row: str, words: str, after: str = "") -> float:
+    """Returns the amount of MAI between `words` and `after` in the statement line that contains `row`."""
     line = visitor.page.get_by_role("row").filter(has_text=row).first
     expect(line).to_contain_text(words)
-    found = re.search(rf"{words} ([\d.]+) MAI", line.inner_text())
+    found = re.search(rf"{words} ([\d.]+) MAI ?{after}", line.inner_text())
     assert found
     return float(found[1])
 
@@ -143,7 +143,10 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.page.goto(f"{network.web}/account/statement")
     provider.looks("statement")
     rent = amount(provider, "Your machine", "You earned")
-    assert 0.01 <= rent < amount(buyer, "Rental of machine", "You spent") <= rent * 1.02
+    # The rent is locked and the fee stays reserved until the dispute window has ended, which takes an hour.
+    assert 0.01 <= rent == amount(buyer, "Rental of machine", "You spent")
+    provider.sees("of that not paid out yet")
+    assert 0 < amount(buyer, "Rental of machine", ";", "reserved") <= rent * 0.02
     assert 0 < amount(provider, "Work for the job houses", "You earned") < amount(buyer, "Your job houses", "You spent")
 
     # This job rents its own machine, and so does its retry.
