@@ -23,7 +23,8 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/use/python-workspaces.md"
 # The three processes are a child, an orphan in another session, and the command itself.
 SLEEPERS = "sleep {0} & (setsid sleep {0} &); exec sleep {0}"
 CLIENT = """
-import sys, matrixai
+import signal, sys, matrixai
+signal.signal(signal.SIGINT, signal.default_int_handler)  # Tests in a shell's background inherit that it is ignored.
 workspace = matrixai.Cluster().connect(sys.argv[1])
 try:
     workspace.run(sys.argv[2], timeout=float(sys.argv[3]))
