@@ -50,7 +50,6 @@ class Network:
         self.address = ",".join(self.addresses)
         members = [f"--node={node['node_key']}@{node['grpc']}@{node['web']}" for node in nodes]
         self.run("cluster", "init", "--test", "--stake=0", "--no-measuring", f"--admin={self.run('account', 'key')['key']}", *members)
-        self.run("account", "new")
         for index in range(2):
             self.serve(f"worker-{index}", "worker", f"--join={self.address}", f"--owner={self.key}", "--programs=owner", "--cores=1")
         self.cluster = matrixai.Cluster(self.address, self.key, program=binary)
@@ -144,7 +143,7 @@ def faults(network: Network) -> dict[str, float]:
         for done, victim in [(3_000, "leader"), (5_000, "worker-0")]:
             futures[done].result(TIMEOUT_S)
             if victim == "leader":
-                leader = next(node for node in network.run("cluster", "status")["nodes"] if node["role"] == "leader")
+                leader = next(node for node in network.run("cluster", "status")["nodes"] if node["leader"])
                 victim = f"coordinator-{network.addresses.index(leader['grpc'])}"
             assert not futures[-1].done()
             network.processes[victim].kill()
@@ -175,6 +174,7 @@ def main() -> None:
     for name in sys.argv[2:] or parts:
         with tempfile.TemporaryDirectory() as home, ExitStack() as stack:
             figures |= parts[name](Network(os.path.abspath(sys.argv[1]), pathlib.Path(home), stack))
+        print(name, figures, file=sys.stderr)
     print(json.dumps(figures))
 
 
