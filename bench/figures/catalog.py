@@ -322,7 +322,7 @@ BENCHMARKS = [
         Figure("rented", "Time of a rented GRPO step with a Python reward relative to the same built-in reward", itemgetter("rented_ratio"), digits=2,
                at_most=1.1),
         Figure("here", "The same with `--here`", itemgetter("here_ratio"), digits=2, at_most=1.1),
-        Figure("adapters", "Different adapters among those four trainings", itemgetter("adapters"), at_most=1),
+        Figure("adapters", "Different adapters among those trainings", itemgetter("adapters"), at_most=1),
     ], reports_misses=True),
     Benchmark("large-pairs", "dpo-and-grpo", f"python3 bench/memory.py pairs $MATRIXAI {SMOLLM2}", ("cli/texts", "cli/client"), [
         Figure(name, f"Peak memory of {name.upper()} with 400 MB of data", itemgetter(f"{name}_peak_gib"), "GiB", 2) for name in ("dpo", "grpo")
