@@ -27,6 +27,7 @@ mod http_proxy;
 mod in_house;
 mod inference;
 mod isolation;
+mod issuance;
 mod join_tokens;
 mod kills;
 mod language_models;

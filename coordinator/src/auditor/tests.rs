@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 pub(crate) mod log_builder;
+mod redemptions;
 
 use super::*;
 use crate::{

@@ -472,6 +472,8 @@ refusals! {
         only they can resume it";
     NoOwnMachines = 352, "no_own_machines", "the account neither owns nor borrows a machine with \
         enough memory for this job";
+    // This refusal was added later for the issuance of money.
+    RedeemCap(detail) = 214, "redeem_cap", "the total redeemed would exceed the total issued";
 }
 
 impl Refusal {

@@ -10,7 +10,7 @@ use crate::{
     ids::{AccountId, ProposalId},
     limits,
     money::{InMai, Money},
-    outcome::Refusal,
+    outcome::{Detail, Refusal},
     rewards,
     rows::{
         accounts::AccountRole,
@@ -23,7 +23,7 @@ use crate::{
 ///
 /// # Errors
 /// Refuses with `bad_reference`, `reference_used`, `zero_amount`, `no_issuer`, `issue_cap`,
-/// `unknown_account`, `system_account` or `insufficient_funds`.
+/// `redeem_cap`, `unknown_account`, `system_account` or `insufficient_funds`.
 pub(crate) fn check(
     state: &State,
     operation: &MonetaryOperation,
@@ -51,7 +51,15 @@ pub(crate) fn check(
             }
         }
         MonetaryOperation::Redeem => {
-            covered(limits::spendable(state, state.issuer().ok_or(Refusal::NoIssuer)?))
+            let issuer = state.issuer().ok_or(Refusal::NoIssuer)?;
+            // The issuer's balance can include money from the emission or the faucet, for which
+            // nobody has paid outside the network.
+            let redeemable = outstanding(state);
+            if redeemable < amount {
+                let remedy = format!("at most {} MAI can be redeemed now", InMai(redeemable));
+                return Err(Refusal::RedeemCap(Detail::new(remedy)));
+            }
+            covered(limits::spendable(state, issuer))
         }
         MonetaryOperation::Grant { from, to } => match state.accounts.get(to).map(|row| row.role) {
             None => Err(Refusal::UnknownAccount),
@@ -73,14 +81,19 @@ pub(crate) fn check(
     }
 }
 
+/// Returns the amount that has been issued and not redeemed. The rules before version 7 allowed
+/// redemptions beyond the total issued, and the result is zero while such an excess remains.
+fn outstanding(state: &State) -> Money {
+    let Supply { issued, redeemed, .. } = *state.head.supply();
+    issued.saturating_sub(redeemed)
+}
+
 /// Returns the maximum that may be issued now. It respects the cap on outstanding issuance, and
 /// leaves enough of the maximum money supply for everything else that the genesis promises.
 fn issuable(state: &State) -> Option<Money> {
-    let Supply { issued, redeemed, .. } = *state.head.supply();
-    let outstanding = issued.saturating_sub(redeemed);
     let promised = promised(&state.genesis.economy, state.genesis.faucet_total)?;
-    let available = Money::MAX.checked_sub(promised)?.checked_sub(issued)?;
-    Some(state.genesis.economy.issue_max.saturating_sub(outstanding).at_most(available))
+    let available = Money::MAX.checked_sub(promised)?.checked_sub(state.head.supply().issued)?;
+    Some(state.genesis.economy.issue_max.saturating_sub(outstanding(state)).at_most(available))
 }
 
 /// Executes a monetary action for which [`check`] has succeeded on the same state.

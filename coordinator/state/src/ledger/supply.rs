@@ -204,6 +204,7 @@ pub(crate) fn check_supply(state: &State) -> Result<(), String> {
         "the faucet gave more than genesis allows".to_owned()
     })?;
     ensure(redeemed <= state.burned(), || "more was redeemed than burned".to_owned())?;
+    // `redeemed <= issued` is not an invariant, because the rules before version 7 allowed more.
     let outstanding = issued.saturating_sub(redeemed);
     ensure(outstanding <= state.genesis.economy.issue_max, || {
         format!("{outstanding} issued and not redeemed")
