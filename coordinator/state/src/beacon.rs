@@ -1,9 +1,12 @@
-//! The beacon: randomness that no single party can choose or predict (protocol.md §0a).
+//! The beacon, which is the ledger's source of randomness (protocol.md §0a).
 //!
 //! Each beacon round carries the VRF proofs of a majority of the voters over the previous round's
 //! value R. Every proof is verified here, because all randomness in the protocols derives from the
 //! beacon. *R after X* means the value of the second round applied after event X, because the
 //! contributors to the first round could already have known X.
+//!
+//! Every majority's shares are valid and give another value, so a dishonest coordinator can bias a
+//! round by its choice of shares.
 
 pub(crate) mod beats;
 pub(crate) mod tables;

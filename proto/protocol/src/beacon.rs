@@ -1,6 +1,6 @@
-//! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, … that no single party can
-//! choose or predict. Each beacon round hashes the VRF outputs of a majority of the coordinators
-//! into the next value.
+//! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, …. Each beacon round hashes
+//! the VRF outputs of a majority of the coordinators into the next value. A minority cannot predict
+//! that value, but the leader can bias it by choosing the majority.
 
 use crate::{Hash, sha256};
 
