@@ -24,6 +24,8 @@ use matrixai_rewards::{RewardRule, Rewards};
 /// The maximum number of a prompt's correct answers that the plan shows.
 const SHOWN_ANSWERS_MAX: usize = 4;
 const UNSUITABLE: &str = "without an answer that the rewards can use";
+/// The name of the column that `_reward_host.py` reads.
+const SAMPLED_PROMPT: &str = "matrixai_prompt";
 
 /// The prompts of a file, with a report on how they were read.
 #[derive(Debug, Default)]
@@ -84,6 +86,7 @@ impl TaskFile {
         let has_programs = rules().any(|rule| {
             matches!(rule, RewardRule::Module(_) | RewardRule::Command(_) | RewardRule::Function(_))
         });
+        let has_functions = rules().any(|rule| matches!(rule, RewardRule::Function(_)));
         let compares = rules().any(|rule| !rule.suits(&[]));
         let compares_numbers =
             rules().any(|rule| !rule.suits(&[]) && !matches!(rule, RewardRule::Exact));
@@ -116,6 +119,7 @@ impl TaskFile {
             }
             let json = match example {
                 _ if !has_programs => String::new(),
+                Json::Object(columns) if has_functions => with_sampled_prompt(columns, &prompt),
                 Json::Object(_) => example.to_text(&Style::default()),
                 other => Json::object([("prompt", other.clone())]).to_text(&Style::default()),
             };
@@ -152,6 +156,17 @@ impl TaskFile {
         }
         Ok(file)
     }
+}
+
+/// Returns a row as JSON text, with the messages from which the model samples in a further column. A Python
+/// function's `prompts` come from it, because only this crate knows which columns make up the prompt.
+fn with_sampled_prompt(columns: &[(String, Json)], prompt: &Chat) -> String {
+    let messages = prompt.messages.iter().map(|message| {
+        let (role, content) = (message.role.to_owned(), message.content.clone());
+        Json::object([("role", Json::String(role)), ("content", Json::String(content))])
+    });
+    let sampled = (SAMPLED_PROMPT.to_owned(), Json::List(messages.collect()));
+    Json::Object(columns.iter().cloned().chain([sampled]).collect()).to_text(&Style::default())
 }
 
 impl PromptTask {

@@ -1,5 +1,8 @@
 """Python functions as the rewards of GRPO, on this computer and on rented machines."""
 
+import asyncio
+import functools
+import itertools
 import json
 import runpy
 import shutil
@@ -8,6 +11,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -73,6 +77,35 @@ def test_a_broken_reward_is_refused(cluster: Cluster, model: Path, tmp_path: Pat
         cluster.train(model, PROMPTS, tmp_path, here=True, max_tokens=2, **options)
 
 
+def test_the_prompts_are_those_that_the_model_has_seen(cluster: Cluster, model: Path, tmp_path: Path) -> None:
+    def record(prompts: list[Any], **kwargs: Any) -> list[int]:
+        seen.append(prompts[0])
+        return [0] * len(prompts)
+
+    question, reply = {"role": "user", "content": "sky", "name": "a"}, {"role": "assistant", "content": "blue"}
+    cases: list[tuple[Any, Any, Any]] = [
+        ({"task": "sky", "text": "other"}, {"prompt": "task"}, "sky"),
+        ({"instruction": "sky", "input": "now"}, None, "sky\n\nnow"),
+        ({"messages": [question, reply]}, None, [question]),
+    ]
+    for number, (row, columns, expected) in enumerate(cases):
+        seen: list[Any] = []
+        options = {**OPTIONS, "steps": 1, "batch": 1, "here": True, "columns": columns}
+        cluster.train(model, [row], tmp_path / str(number), reward=record, **options)
+        assert seen and all(prompt == expected for prompt in seen)
+
+
+def test_a_job_whose_rewards_keep_failing_raises_an_error(buyer: Cluster, model: Path, tmp_path: Path) -> None:
+    def judge(completions: list[str]) -> list[int]:
+        if next(calls) >= 8:
+            raise ConnectionError
+        return list(range(len(completions)))
+
+    calls = itertools.count()
+    with pytest.raises(matrixai.Refused, match="rewards of .* groups had failed"):
+        buyer.train(model, PROMPTS, tmp_path, reward=judge, budget="5", **{**OPTIONS, "steps": 200})
+
+
 def answer(function: Callable[..., Any], row: dict[str, Any]) -> Any:
     """Returns the host's reply to a group of two completions."""
     own, other = socket.socketpair()
@@ -94,13 +127,23 @@ def test_a_function_gets_the_arguments_of_trl() -> None:
         return [None, float("nan")]
 
     chat = [{"role": "user", "content": "Hi"}]
-    assert answer(judge, {"prompt": chat, "level": 3}) == answer(judge, {"question": "Hi"}) == [0, 0]
-    common = {"completion_ids": [[1, 0], [2]], "trainer_state": None}
+    assert answer(judge, {"prompt": chat, "level": 3}) == answer(judge, {"question": "Hi", "matrixai_prompt": chat}) == [0, 0]
+    common = {"completion_ids": [[1, 0], [2]], "trainer_state": None, "log_metric": ANY, "log_extra": ANY}
     replies = [[{"role": "assistant", "content": text}] for text in "ab"]
     assert calls == [
         {"prompts": [chat, chat], "completions": replies, "level": [3, 3], **common},
         {"prompts": ["Hi", "Hi"], "completions": ["a", "b"], "question": ["Hi", "Hi"], **common},
     ]
+
+
+def test_async_functions_share_a_loop_and_keep_their_bound_arguments() -> None:
+    async def scaled(completions: list[str], scale: int) -> list[int]:
+        loops.add(asyncio.get_running_loop())
+        return [scale] * len(completions)
+
+    loops: set[object] = set()
+    replies = [answer(functools.partial(scaled, scale=scale), {"prompt": "Hi", "scale": -1}) for scale in (2, 3)]
+    assert replies == [[2, 2], [3, 3]] and len(loops) == 1
 
 
 @pytest.mark.parametrize(

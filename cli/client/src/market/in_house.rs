@@ -238,7 +238,8 @@ impl InHouseMachines {
         narrow(&mut left, is_usable, refusal.with_hint(": see `matrixai machine list`"))?;
 
         let refusal = no_machines(format!("of {}, none has a measured speed yet", all(&left))).with_hint(
-            ": try again in two minutes, and check that their workers do not set `drills = false`",
+            ": try again in two minutes, and check that their workers do not set `drills = false`. On a cluster \
+             that was founded with --no-measuring, an administrator must first run `matrixai drill publish`",
         );
         narrow(&mut left, |machine| measured_speed(machine) > 0, refusal)?;
 

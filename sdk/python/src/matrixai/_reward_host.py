@@ -10,6 +10,7 @@ gives the reason for a failure.
 from __future__ import annotations
 
 import ast
+import functools
 import hashlib
 import importlib.util
 import inspect
@@ -24,34 +25,53 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-_PROMPT_COLUMNS = ("prompt", "messages", "question", "problem", "instruction", "text")
+# The program adds this column to a row. It has the messages from which the completions were sampled.
+_SAMPLED_PROMPT = "matrixai_prompt"
 _REWARD_MAX = 1000
 _REASON_CHARACTERS_MAX = 500
+
+# A forked process needs a loop of its own, so the key is the process's id.
+_loops: dict[int, Any] = {}
+_loops_lock = threading.Lock()
 
 
 def serve(function: Callable[..., Any], identity: str, connection: socket.socket) -> None:
     """Answers groups until the connection ends."""
-    accepted, loop = _accepted_keywords(function), None
+    accepted, bound = _accepted_keywords(function), function.keywords if isinstance(function, functools.partial) else {}
     _send(connection, [identity])
-    try:
-        with connection.makefile("rb") as requests:
-            for line in requests:
-                try:
-                    arguments = _arguments(json.loads(line))
-                    result = function(**{name: of for name, of in arguments.items() if accepted is None or name in accepted})
-                    if inspect.isawaitable(result):
-                        import asyncio
+    with connection.makefile("rb") as requests:
+        for line in requests:
+            try:
+                arguments = _arguments(json.loads(line))
+                names = arguments.keys() if accepted is None else arguments.keys() & accepted
+                result = function(**{name: arguments[name] for name in names if name not in bound})
+                if inspect.isawaitable(result):
+                    result = _awaited(result)
+                reply: Any = _numbers(result, len(arguments["completions"]))
+            except (Exception, SystemExit) as error:  # noqa: BLE001 (the user's code may raise anything)
+                reply = _reason(error)
+            _send(connection, reply)
 
-                        # Clients of judging models stay bound to the loop on which they were first used.
-                        loop = loop or asyncio.new_event_loop()
-                        result = loop.run_until_complete(result)
-                    reply: Any = _numbers(result, len(arguments["completions"]))
-                except (Exception, SystemExit) as error:  # noqa: BLE001 (the user's code may raise anything)
-                    reply = _reason(error)
-                _send(connection, reply)
-    finally:
-        if loop is not None:
-            loop.close()
+
+def _awaited(awaitable: Any) -> Any:
+    """Runs a coroutine on the one loop of all rewards, because clients and semaphores stay bound to their first."""
+    import asyncio
+
+    async def outcome() -> tuple[Any, BaseException | None]:
+        try:
+            return await awaitable, None
+        # `SystemExit` would end the loop.
+        except (Exception, SystemExit) as error:  # noqa: BLE001 (the caller raises it again)
+            return None, error
+
+    with _loops_lock:
+        if os.getpid() not in _loops:
+            _loops[os.getpid()] = asyncio.new_event_loop()
+            threading.Thread(target=_loops[os.getpid()].run_forever, name="reward loop", daemon=True).start()
+    result, error = asyncio.run_coroutine_threadsafe(outcome(), _loops[os.getpid()]).result()
+    if error is not None:
+        raise error
+    return result
 
 
 def _send(connection: socket.socket, message: Any) -> None:
@@ -70,16 +90,35 @@ def _accepted_keywords(function: Callable[..., Any]) -> set[str] | None:
 def _arguments(group: dict[str, Any]) -> dict[str, Any]:
     """Returns the keyword arguments that TRL's GRPOTrainer passes to a reward function."""
     row, texts = group["example"], group["completions"]
-    prompt = next((row[name] for name in _PROMPT_COLUMNS if row.get(name) is not None), "")
+    sampled = row.pop(_SAMPLED_PROMPT, None)
+    prompt = row.get("prompt", "") if sampled is None else _prompt(row, sampled)
     if isinstance(prompt, list):
         texts = [[{"role": "assistant", "content": text}] for text in texts]
     return {
         "trainer_state": None,
+        **dict.fromkeys(["log_metric", "log_extra"], _ignore),
         **{name: [value] * len(texts) for name, value in row.items() if name != "prompt"},
         "prompts": [prompt] * len(texts),
         "completions": texts,
         "completion_ids": group["ids"],
     }
+
+
+def _prompt(row: dict[str, Any], sampled: list[dict[str, Any]]) -> Any:
+    """Returns the prompt in the form in which the row has it, which is a text or a list of messages."""
+    text = sampled[-1]["content"]
+    chats = {name: of for name, of in row.items() if isinstance(of, list) and of and isinstance(of[0], dict)}
+    chats = {name: of for name, of in chats.items() if {"role", "from"} & of[0].keys()}
+    for name in ("prompt", "messages"):
+        # The row's own messages may have further fields, and may end with an answer that the model has not seen.
+        own = chats.get(name, [])[: len(sampled)]
+        if [isinstance(of, dict) and of.get("content") for of in own] == [of["content"] for of in sampled]:
+            return own
+    return sampled if chats and text not in row.values() else text
+
+
+def _ignore(*args: Any, **kwargs: Any) -> None:
+    """Stands for TRL's logging functions."""
 
 
 def _numbers(result: Any, count: int) -> list[float]:
@@ -138,7 +177,9 @@ def _load(path: str, name: str) -> tuple[Callable[..., Any], str] | None:
         return None
     sys.argv = [path]
     sys.path.insert(0, os.path.dirname(os.path.abspath(path)))
-    spec = importlib.util.spec_from_file_location("matrixai_reward", path)
+    # The processes that `multiprocessing` spawns import the module by its name.
+    stem = os.path.splitext(os.path.basename(path))[0]
+    spec = importlib.util.spec_from_file_location(stem if stem.isidentifier() and stem not in sys.modules else "matrixai_reward", path)
     assert spec is not None
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     # Compiling the source that was hashed also avoids a stale bytecode cache.

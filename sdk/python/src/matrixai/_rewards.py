@@ -1,5 +1,6 @@
 """The rewards of `Cluster.train`. Functions run in this process, and the program calls them through Unix sockets."""
 
+import functools
 import hashlib
 import os
 import re
@@ -22,15 +23,20 @@ Reward: TypeAlias = FilePath | Callable[..., Any]
 _NAME_CHARACTERS_MAX = 24
 
 
+def listed(rewards: Reward | Sequence[Reward]) -> list[Any]:
+    """Returns one or several rewards as a list."""
+    return list(rewards) if isinstance(rewards, list | tuple) else [rewards]
+
+
 @contextmanager
 def arguments(rewards: Reward | Sequence[Reward], weights: Sequence[float] | None) -> Iterator[list[str]]:
     """Yields the options `--reward`, and serves the functions among the rewards until the `with` block ends."""
-    listed: list[Any] = list(rewards) if isinstance(rewards, list | tuple) else [rewards]
-    if weights is not None and len(weights) != len(listed):
-        raise UsageError(f"reward_weights has {len(weights)} numbers for {len(listed)} rewards")
+    given = listed(rewards)
+    if weights is not None and len(weights) != len(given):
+        raise UsageError(f"reward_weights has {len(weights)} numbers for {len(given)} rewards")
     with ExitStack() as stack:
         args = []
-        for index, reward in enumerate(listed):
+        for index, reward in enumerate(given):
             if callable(reward):
                 reward = "socket:" + stack.enter_context(_served(reward))
             elif not isinstance(reward, str | os.PathLike):
@@ -43,8 +49,14 @@ def arguments(rewards: Reward | Sequence[Reward], weights: Sequence[float] | Non
 @contextmanager
 def _served(function: Callable[..., Any]) -> Iterator[str]:
     """Yields the path of a socket in a directory that only this user can enter."""
-    name = re.sub(r"[^A-Za-z0-9_]", "", getattr(function, "__name__", type(function).__name__))[:_NAME_CHARACTERS_MAX]
-    identity = f"{name} {hashlib.sha256(repr(_fingerprint(getattr(function, '__code__', None))).encode()).hexdigest()}"
+    inner, bound = function, []
+    if isinstance(function, functools.partial):
+        # Other values may print their address, which differs in every process.
+        values = [*enumerate(function.args), *sorted(function.keywords.items())]
+        inner, bound = function.func, [of for of in values if isinstance(of[1], str | int | float | None)]
+    name = re.sub(r"[^A-Za-z0-9_]", "", getattr(inner, "__name__", type(inner).__name__))[:_NAME_CHARACTERS_MAX]
+    fingerprint = repr((_fingerprint(getattr(inner, "__code__", None)), bound))
+    identity = f"{name} {hashlib.sha256(fingerprint.encode()).hexdigest()}"
     has_ended = threading.Event()
 
     def answer(connection: socket.socket) -> None:

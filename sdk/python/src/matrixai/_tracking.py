@@ -1,5 +1,6 @@
 """Passes the metrics that `matrixai train --metrics` writes to a callback, while the training runs."""
 
+import inspect
 import json
 import tempfile
 from collections.abc import Callable, Iterator
@@ -23,8 +24,8 @@ def forwarded(callback: MetricsCallback | None) -> Iterator[tuple[list[str], Cal
     if callback is None:
         yield [], None
         return
-    if not callable(callback):
-        raise UsageError("callback must be a function of a step and its metrics")
+    if not callable(callback) or inspect.iscoroutinefunction(callback):
+        raise UsageError("callback must be a synchronous function of a step and its metrics")
     with tempfile.TemporaryDirectory() as directory, Path(directory, "metrics.jsonl").open("w+b") as file:
         calls = failures = 0
 

@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeAlias, TypedDict, cast
 
 from . import _infer_options, _rewards, _tables, _tracking
 from ._answers import InputSummary, Verification, input_of, verification_of
-from ._errors import UsageError
+from ._errors import Refused, UsageError
 from ._job import Job
 from ._options import FilePath, Money, location
 from ._program import Program
@@ -21,6 +21,8 @@ Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]] | _tables.Table
 
 # The time that an interrupted local training gets to save its weights.
 _GRACE_S = 60.0
+# The program ends a training whose rewards have failed for this many groups in a row.
+_FAILED_GROUPS_MAX = 32
 
 
 class TrainingOptions(TypedDict, total=False):
@@ -169,6 +171,10 @@ def run(
         command = ["train", f"--model={os.fspath(model)}", f"--data={path}", f"--out={out}", *args]
         value = program.ask(*command, *tracking, timeout_s=timeout, remarks=True, grace_s=_GRACE_S, on_wait=deliver)
     objective, escrow = value.get("objective", {}), value.get("escrow", {})
+    failed, has_function = objective.get("failed_groups", 0), any(map(callable, _rewards.listed(rewards)))
+    if has_function and value.get("ended_early") and failed >= _FAILED_GROUPS_MAX:
+        text = f"job {value['job']} has ended early, after the rewards of {failed} groups had failed. {out} has its last model"
+        raise Refused(text, "interrupted")
     known = Evaluation.__annotations__
     return TrainedModel(
         out,
@@ -178,7 +184,7 @@ def run(
             Evaluation(**{name: figure for name, figure in entry.items() if name in known})
             for entry in objective.get("evaluations", ())
         ),
-        failed_groups=objective.get("failed_groups", 0),
+        failed_groups=failed,
         input=input_of(value),
         details=value,
         _program=program,
