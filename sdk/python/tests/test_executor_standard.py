@@ -35,7 +35,7 @@ class Mixin(suite.ExecutorMixin):
     def setUp(self):
         super().setUp()
         # Some tests allow a call less time than a machine needs to start.
-        list(self.executor.map(suite.time.sleep, [0.05] * self.worker_count))
+        list(self.executor.map(abs, range(self.worker_count)))
 
 groups = [suite.ExecutorTest, suite.WaitTests, suite.AsCompletedTests, suite.ExecutorShutdownTest, suite.InitializerMixin]
 tests = unittest.TestSuite()

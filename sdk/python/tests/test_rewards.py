@@ -16,7 +16,7 @@ from unittest.mock import ANY
 import pytest
 
 import matrixai
-from matrixai import Cluster, _reward_host
+from matrixai import Cluster, _reward_host, _rewards
 
 PROMPTS = [{"prompt": f"sky {number}", "answer": "blue"} for number in range(20)]
 OPTIONS: Any = {"max_tokens": 6, "steps": 8, "batch": 4, "learning_rate": 0.01, "validation_fraction": 0, "seed": 1}
@@ -29,6 +29,16 @@ SCRIPT = f"""{FUNCTION}
 import json
 group = json.loads(input())
 print(is_right(group["completions"], [group["example"]["answer"]] * 8))
+"""
+SPAWNING = """
+import multiprocessing
+
+def is_blue(text):
+    return text == "blue"
+
+def is_right(completions):
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        return pool.map_async(is_blue, completions).get(30)
 """
 
 
@@ -60,7 +70,7 @@ def test_closures_train_the_adapter_of_the_same_built_in_rewards(buyer: Cluster,
 def test_a_file_is_a_function_or_a_script(cluster: Cluster, model: Path, tmp_path: Path) -> None:
     options = {**OPTIONS, "steps": 2, "here": True}
     expected = adapter(cluster.train(model, PROMPTS[:4], tmp_path / "built-in", reward="regex:^blue$", **options))
-    for name, source in [("function", FUNCTION), ("script", SCRIPT)]:
+    for name, source in [("function", FUNCTION), ("script", SCRIPT), ("spawning", SPAWNING)]:
         (tmp_path / f"{name}.py").write_text(source)
         assert adapter(cluster.train(model, PROMPTS[:4], tmp_path / name, reward=tmp_path / f"{name}.py", **options)) == expected
 
@@ -70,6 +80,7 @@ def test_a_file_is_a_function_or_a_script(cluster: Cluster, model: Path, tmp_pat
     [
         ({"reward": lambda completions: 1 / 0}, r"ZeroDivisionError: division by zero \(line \d+ of test_rewards.py\)"),
         ({"reward": ["exact"], "reward_weights": [1, 2]}, "2 numbers for 1 rewards"),
+        ({"reward": "exact", "callback": asyncio.sleep}, "synchronous function"),
     ],
 )
 def test_a_broken_reward_is_refused(cluster: Cluster, model: Path, tmp_path: Path, options: Any, reason: str) -> None:
@@ -144,6 +155,17 @@ def test_async_functions_share_a_loop_and_keep_their_bound_arguments() -> None:
     loops: set[object] = set()
     replies = [answer(functools.partial(scaled, scale=scale), {"prompt": "Hi", "scale": -1}) for scale in (2, 3)]
     assert replies == [[2, 2], [3, 3]] and len(loops) == 1
+
+
+def test_the_identity_with_which_a_training_resumes_covers_bound_arguments() -> None:
+    def identity(scale: int) -> bytes:
+        function = functools.partial(lambda completions, scale: [scale], scale=scale)
+        with _rewards.arguments(function, None) as (option,), socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(option.removeprefix("--reward=socket:"))
+            with connection.makefile("rb") as replies:
+                return replies.readline()
+
+    assert identity(1) == identity(1) != identity(-1)
 
 
 @pytest.mark.parametrize(
