@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/steps.proto",
     "matrixai/v1/types.proto",
     "matrixai/v1/records.proto",
+    "matrixai/v1/reserve.proto",
     "matrixai/v1/access.proto",
     "matrixai/v1/admin.proto",
     "matrixai/v1/blocks.proto",
