@@ -48,12 +48,14 @@ pub fn list(settings: &Settings) -> Result<Vec<Person>> {
 pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<Erased> {
     let (store, client) = open(settings, client).await?;
     let Some(found) = find(&store, person)? else {
-        return match store.erase(None, &[person])? {
+        return match store.erase(None, person)?.len() {
             0 => Err(unknown(person)),
             subscriptions => Ok(Erased { subscriptions, ..Erased::default() }),
         };
     };
     let mut erased = Erased::default();
+    // The running service also deletes a revoked member's subscriptions, so they are listed before the revocation.
+    let mut subscriptions = store.subscriptions_of_member(&found.label)?;
     for Membership { account, team, .. } in found.memberships {
         if ledger::member(&client, &account, &found.label).await?.0.is_none() {
             continue;
@@ -70,8 +72,8 @@ pub async fn erase(settings: &Settings, client: Client, person: &str) -> Result<
         client.submit_one(&signer, Kind::RevokeAccess(revocation)).await?;
         erased.revoked.push(team);
     }
-    let subscriptions = store.erase(Some(&found.label), &[&found.email])?;
-    Ok(Erased { label: Some(found.label), subscriptions, ..erased })
+    subscriptions.extend(store.erase(Some(&found.label), &found.email)?);
+    Ok(Erased { label: Some(found.label), subscriptions: subscriptions.len(), ..erased })
 }
 
 /// Lets one person sign on again to the teams that have revoked them. Without a person, it readmits

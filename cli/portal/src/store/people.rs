@@ -4,6 +4,7 @@ use super::database::{Store, number_at, remove_unused_cursors};
 use crate::{clock_ms, random, sso::Claims};
 use matrixai_client::Result;
 use rusqlite::{Connection, OptionalExtension as _, Params};
+use std::collections::BTreeSet;
 
 /// A person who has signed on.
 #[derive(Debug, Clone)]
@@ -140,14 +141,23 @@ impl Store {
         })
     }
 
-    /// Deletes the person with this label, and all subscriptions of that member or to one of these
-    /// e-mail addresses, with their messages. Returns the number of subscriptions.
-    pub(crate) fn erase(&self, label: Option<&str>, addresses: &[&str]) -> Result<usize> {
+    /// Returns the ids of the subscriptions of all members with this label.
+    pub(crate) fn subscriptions_of_member(&self, label: &str) -> Result<BTreeSet<String>> {
+        self.read(|db| {
+            db.prepare("SELECT id FROM subscriptions WHERE member = ?1")?
+                .query_map([label], |row| row.get(0))?
+                .collect()
+        })
+    }
+
+    /// Deletes the person with this label, and all subscriptions of that member or to this e-mail
+    /// address, with their messages. Returns the ids of the subscriptions.
+    pub(crate) fn erase(&self, label: Option<&str>, address: &str) -> Result<Vec<String>> {
         let removed = self.write(|db| {
-            let mut removed = db.execute("DELETE FROM subscriptions WHERE member = ?1", [label])?;
-            for address in addresses {
-                removed += db.execute("DELETE FROM subscriptions WHERE record ->> '$.target.email' = ?1 COLLATE NOCASE", [address])?;
-            }
+            let removed = db
+                .prepare("DELETE FROM subscriptions WHERE member = ?1 OR record ->> '$.target.email' = ?2 COLLATE NOCASE RETURNING id")?
+                .query_map((label, address), |row| row.get(0))?
+                .collect::<rusqlite::Result<Vec<String>>>()?;
             db.execute("DELETE FROM people WHERE label = ?1", [label])?;
             remove_unused_cursors(db).map(|()| removed)
         })?;
