@@ -40,15 +40,20 @@ forget_other_checkout() {
     echo "$PWD" > "$target/checkout"
 }
 
-# Prints the name of the cache's copy of the dependencies. It changes with the compiler, the dependencies and the profiles.
-dependencies_name() {
-    { rustc --version --verbose; cat Cargo.lock Cargo.toml; } | sha256sum | cut -c 1-16
+compiler_name() {
+    rustc --version --verbose | sha256sum | cut -c 1-16
 }
 
-# Gives a checkout that has no build yet the compiled dependencies of an earlier run. Cargo still checks their fingerprints.
+# Prints the name of the cache's copy of the dependencies. It changes with the compiler, the dependencies and the profiles.
+dependencies_name() {
+    echo "$(compiler_name)-$(cat Cargo.lock Cargo.toml | sha256sum | cut -c 1-16)"
+}
+
+# Gives a checkout that has no build yet the compiled dependencies of an earlier run. Cargo checks their fingerprints, so a copy for
+# another lock file still spares it the packages that have not changed.
 restore_dependencies() {
     local saved
-    saved=$cache/dependencies/$(dependencies_name)
+    saved=$(compgen -G "$cache/dependencies/$(compiler_name)-*" | head -n 1) || return 0
     [ -d "$saved" ] && [ ! -e "$target/debug/build" ] || return 0
     # An interrupted copy must not look like a build.
     rm -rf "$target/restoring"
