@@ -1,0 +1,5 @@
+//! Tests of the whole crate, against answers of the real bytecode and against a mock node.
+
+mod following;
+mod mock;
+mod replies;
