@@ -13,6 +13,7 @@
 //! | Train a model | [`training`] |
 //! | Search for offers | [`market`] |
 //! | Sell and buy models, data and programs | [`catalog`] |
+//! | Pay in and withdraw tokens | [`reserve`] |
 //! | Find and follow a job | [`Client::resolve_id`], [`jobs`], [`Client::follow`], [`JobState`] |
 //! | Save and verify results | [`proof`], [`receipt`], [`model`] |
 //! | Use any other command or read | [`Client::submit_one`], [`ask!`], [`v1`], [`rpc`], [`transfer`] |
@@ -60,6 +61,7 @@ pub mod proof;
 mod quantity;
 pub mod query;
 pub mod receipt;
+pub mod reserve;
 pub mod sizes;
 mod speeds;
 mod state;

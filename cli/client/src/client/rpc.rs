@@ -72,7 +72,11 @@ pub fn dialer(ca: Option<&Path>) -> Result<Dialer> {
 pub fn refusal(outcome: &v1::Outcome) -> Error {
     let hint = match outcome.name.as_str() {
         "insufficient_funds" => {
-            ": `account show` prints your balance, and on a test network `faucet` adds to it"
+            ": `account show` prints your balance, and `account pay-in` or, on a test network, \
+             `faucet` adds to it"
+        }
+        "account_unfunded" => {
+            ": ask somebody for a transfer with --open, or run `account pay-in` on a backed network"
         }
         "unknown_signer" => ": `account new` opens an account for this key",
         "over_budget" => ": `account show` prints what is left of today's budget",

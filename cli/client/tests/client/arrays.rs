@@ -223,7 +223,7 @@ fn a_plan_and_a_submission_report_a_refusal_of_the_ledger_alike() {
     let market = Market::new(unlike_machines());
     let cluster = market.refusing(22, "insufficient_funds", "the balance is too small").start();
     let text = "echo: refused (insufficient_funds): the balance is too small: `account show` \
-                prints your balance, and on a test network `faucet` adds to it";
+                prints your balance, and `account pay-in` or, on a test network, `faucet` adds to it";
     assert_refused(cluster.dry_run(&job_with_budget("1")).placement, "insufficient_funds", text);
     assert_refused(submit(&cluster, &job_with_budget("1")), "insufficient_funds", text);
 }

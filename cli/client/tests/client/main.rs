@@ -10,6 +10,7 @@ mod history;
 mod in_house;
 mod language;
 mod offers;
+mod reserve;
 mod rewards;
 mod tables;
 mod verified;

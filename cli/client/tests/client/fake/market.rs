@@ -2,7 +2,7 @@
 
 use super::{BUYER, FakeCluster, Machine, history::History, id, name, wire};
 use matrixai_client::v1::{self, command::Kind};
-use matrixai_protocol::array::Work;
+use matrixai_protocol::{array::Work, ids::cluster_id};
 use matrixai_state::{
     market::{listing::PAGE_MAX, query::Query},
     rules,
@@ -93,6 +93,16 @@ impl Market {
     pub(crate) fn with_lost_records(mut self) -> Self {
         self.history.has_lost_records = true;
         self
+    }
+
+    /// Gives the cluster a genesis, whose hash becomes its id.
+    pub(crate) fn genesis(mut self, genesis: &v1::Genesis) -> Self {
+        self.policy.minimum_balance.clone_from(&genesis.minimum_balance);
+        let genesis = genesis.encode_to_vec();
+        self.status.cluster_id = cluster_id(&genesis).to_vec();
+        self.answer("Cluster/GetGenesis", move |_: v1::GetGenesisRequest| {
+            Ok(v1::GetGenesisReply { genesis: genesis.clone(), ..Default::default() })
+        })
     }
 
     pub(crate) fn rules_version(mut self, version: u32) -> Self {
