@@ -107,7 +107,7 @@ REMOVE_SIGNER_TYPE: constant(bytes32) = keccak256("RemoveSigner(uint256 nonce,ad
 FORWARDER: constant(Bytes[192]) = x"346100b95760206100c05f395f518060a01c6100b95760405260405163095ea7b3606052336080527fffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff60a052602060606044607c5f855af1610063573d5f5f3e3d5ffd5b3d61007957803b156100b957600160c05261009f565b3d602081183d6020100218806060016080116100b9576060518060011c6100b95760c052505b60c0905051156100b9576100036100bd60dd3961000360ddf35b5f80fd5f5ffd"
 
 token: public(immutable(IERC20))
-guardians: public(immutable(DynArray[address, KEYS_MAX]))
+guardian_keys: immutable(DynArray[address, KEYS_MAX])
 guardian_threshold: public(immutable(uint256))
 delay: public(immutable(uint256))
 daily_cap: public(immutable(uint256))
@@ -164,7 +164,7 @@ def __init__(
     self._check_ascending(_guardians)
 
     token = _token
-    guardians = _guardians
+    guardian_keys = _guardians
     guardian_threshold = _guardian_threshold
     delay = _delay
     daily_cap = _daily_cap
@@ -400,6 +400,12 @@ def pay_in_address(account: bytes20) -> address:
 
 @external
 @view
+def guardians() -> DynArray[address, KEYS_MAX]:
+    return guardian_keys
+
+
+@external
+@view
 def signers() -> (DynArray[address, KEYS_MAX], uint256):
     """
     @return The signers and their threshold.
@@ -455,7 +461,7 @@ def _check_signatures(
 
 
 def _authorise_guardians(message: Bytes[192], signatures: DynArray[Signature, KEYS_MAX]):
-    self._check_signatures(message, signatures, guardians, guardian_threshold)
+    self._check_signatures(message, signatures, guardian_keys, guardian_threshold)
     self.guardian_nonce += 1
 
 
@@ -475,7 +481,7 @@ def _check_signers(signers: DynArray[address, KEYS_MAX], threshold: uint256):
     assert THRESHOLD_MIN <= threshold and threshold <= len(signers), "invalid threshold"
     self._check_ascending(signers)
     for signer: address in signers:
-        assert signer not in guardians, "signer is a guardian"
+        assert signer not in guardian_keys, "signer is a guardian"
         assert not self.removed[signer], "signer was removed"
 
 

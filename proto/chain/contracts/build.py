@@ -3,6 +3,7 @@
 Run it with the Python package vyper installed, at the version that the sources name.
 """
 
+import functools
 import re
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ import vyper  # type: ignore[import-untyped]
 HERE = Path(__file__).parent
 
 
+@functools.cache
 def compile_source(source: str) -> dict[str, Any]:
     """Returns a contract's `abi`, `bytecode` and `bytecode_runtime`."""
     # The metadata has a hash of the source, so a changed comment would change the bytecode and all pay-in addresses.
