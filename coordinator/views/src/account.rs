@@ -15,6 +15,7 @@ pub fn account(account: &v1::Account) -> Value {
         "balance": mai(&account.balance),
         "held": mai(&account.held),
         "locked": mai(&account.locked),
+        "debt": mai(&account.debt),
         "created_ms": account.created_ms,
         "recovery_key": hex::encode(&account.recovery_key),
         "payout": hex::encode(&account.payout),

@@ -24,6 +24,7 @@ mod pool;
 mod progress;
 mod receipt;
 mod rental_end;
+mod reserve;
 mod usage;
 mod verified;
 mod workspace;
@@ -48,6 +49,10 @@ pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use receipt::signed_receipt_fields;
 pub use rental_end::{next_rental_end, shutdown_margin_s};
+pub use reserve::{
+    backing, chain_name, evm_address, halt_text, pay_in, reserve, tokens_as_mai, withdrawal,
+    withdrawal_status_text, withdrawals,
+};
 pub use usage::UsageReport;
 pub use verified::VerifiedJob;
 pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings, unsaved_ms};

@@ -203,3 +203,48 @@ fn a_machine_costs_what_its_cheapest_offer_does() {
         [([1].as_slice(), "1"), ([2].as_slice(), "2")]
     );
 }
+
+const BACKING: &str = "chain_id contract token symbol decimals first_block delay_s daily_cap sweep_fee \
+    sweep_min withdrawal_fee signature_lifetime_s storage_price_max";
+
+#[test]
+fn the_views_of_the_reserve_keep_their_fields() {
+    let terms = v1::Backing::default();
+    has(&backing(&terms), BACKING);
+    let nested: String =
+        BACKING.split_whitespace().map(|name| format!(" backing.{name}")).collect();
+    has(
+        &reserve(&v1::GetReserveReply::default()),
+        &format!(
+            "backing now_ms era halts event_count event_block balance supply withdrawing surplus \
+             shortfall paid_in paid_out signers signers.addresses signers.threshold \
+             proposed_signers wanted_signers restoring_until_s reporters{nested}"
+        ),
+    );
+    has(
+        &withdrawal(&v1::Withdrawal::default(), &terms),
+        "sequence id account receiver amount fee status created_ms release_ms due_s signatures held \
+         paid",
+    );
+    has(&withdrawals(&v1::ListWithdrawalsReply::default(), &terms), "withdrawals more automatic");
+    has(
+        &pay_in(&terms, &[], &[], &v1::GetPayInReply::default()),
+        "account address chain_id token symbol sweep_fee sweep_min waiting swept unavailable",
+    );
+}
+
+#[test]
+fn pending_tokens_are_mai_and_unknown_amounts_are_not_zero() {
+    let terms = v1::Backing { decimals: 6, ..Default::default() };
+    // This address is an example of EIP-55.
+    let checksummed = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed";
+    let address = hex::decode(&checksummed[2..]).expect("the address is hexadecimal");
+    let mut pending = v1::GetPayInReply { waiting_tokens: 1_500_001, ..Default::default() };
+    let view = pay_in(&terms, &[], &address, &pending);
+    assert_eq!(
+        [&view["address"], &view["waiting"], &view["swept"]],
+        [checksummed, "1.500001", "0"]
+    );
+    pending.unavailable = "the chain node is down".to_owned();
+    assert_eq!(pay_in(&terms, &[], &address, &pending)["waiting"], Value::Null);
+}
