@@ -7,11 +7,13 @@ system_packages=(
     passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
     containernetworking-plugins glewlwyd libfaketime libpython3.11-testsuite openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc
+    libssl-dev pkg-config
 )
 python_packages=(
     numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
     PyYAML types-PyYAML cryptography grpcio grpcio-tools standardwebhooks types-grpcio types-protobuf
     joblib scikit-learn 'dask[distributed]' optuna inspect-ai mlflow-skinny tensorboard
+    vyper==0.4.3 pyrevm==0.3.7 eth-abi coincurve pycryptodome
 )
 
 as_root() {

@@ -16,7 +16,9 @@ TRAINING = ("compute/language", "compute/model", "kernels")
 INFERENCE = ("compute/inference", "kernels", "cli/server")
 SERVING = (*CLUSTER, *INFERENCE, "cli/infer", "compute/answers")
 STEPS = (*CLUSTER, *TRAINING, "proto/gradients")
+RESERVE_SIMULATION = (*STATE, "proto/chain/src", "cli/sender/src/plan.rs", "bench/src/reserve.rs", "bench/src/reserve")
 EVERYTHING = (".",)
+CONTRACTS = "proto/chain/contracts"
 
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 FINE_TUNE = f"--model {SMOLLM2} --data $GSM8K --batch 16"
@@ -110,6 +112,41 @@ BENCHMARKS = [
                note=lambda o: f"of {len(o['growth'])}"),
         Figure("coordinator", "Growth of a coordinator's memory", lambda o: growth_percent(o, "coordinator"), "%", at_most=5),
         Figure("worker", "Growth of a worker's memory", lambda o: growth_percent(o, "worker"), "%", at_most=5),
+    ], reports_misses=True),
+
+    Benchmark("reserve-gas", "the-reserve-contract", f"deploy/chain/build.sh && env PYTHONPATH={CONTRACTS} python3 {CONTRACTS}/tests/gas.py",
+              (CONTRACTS, f"{CONTRACTS}/tests", "deploy/chain"), [
+        Figure("first_sweep", "Gas for the first sweep of a pay-in address", itemgetter("first_sweep"), at_most=200_000),
+        Figure("later_sweep", "Gas for a later sweep", itemgetter("later_sweep"), at_most=200_000),
+        Figure("one_sender", "Gas for a withdrawal that one sender requests and pays", itemgetter("withdrawal_one_sender"), at_most=250_000),
+        Figure("two_senders", "The same if another sender pays it", itemgetter("withdrawal_two_senders"), at_most=250_000),
+        Figure("empty_senders", "The same if neither sender has any tokens", itemgetter("withdrawal_two_empty_senders"), at_most=250_000),
+    ]),
+    Benchmark("reserve-contract-faults", "the-reserve-contract",
+              f"env MATRIXAI_TEST_FULL_CAMPAIGNS=1 python3 -m pytest -q -rA -p no:cacheprovider {CONTRACTS}/tests/test_faults.py -k planted",
+              (CONTRACTS, f"{CONTRACTS}/tests"), [
+        Figure("undetected", "Faults planted in the contract that its tests do not detect", lambda o: len(re.findall(r"(?m)^(?:FAILED|ERROR) ", o.text)), at_most=0,
+               note=lambda o: f"{o.number(r'# passed'):.0f} detected"),
+    ], reports_misses=True),
+
+    Benchmark("reserve_soak", "pay-ins-and-withdrawals-under-faults", "python3 bench/reserve_soak.py $MATRIXAI --minutes 30",
+              (*LEDGER, "proto/chain", "cli/sender", "cli/client/src/reserve", "deploy/chain"), [
+        Figure("violations", "Shortfalls and lost or doubled payments in 30 minutes against ethrex", lambda o: len(o["violations"]), at_most=0,
+               note=lambda o: f"{o['pay_ins']:,} pay-ins, {o['withdrawals']:,} withdrawals, {sum(o['faults'].values()):,} faults"),
+        Figure("credit", "Longest time from a sweep's finality to a spendable balance", lambda o: o["credit_s"]["max"], "s", 1, at_most=10,
+               note=lambda o: f"median {o['credit_s']['median']:.1f} s"),
+    ], reports_misses=True),
+
+    Benchmark("reserve-sim", "a-simulated-backed-network", "sim --reserve --seeds 10000 --keep-going", RESERVE_SIMULATION, [
+        Figure("violations", "Runs with a shortfall, or with a lost or doubled pay-in or withdrawal", lambda o: o["violations"], at_most=0,
+               note=lambda o: f"{o['seeds']:,} runs, {o['cases']['reserve.paid_in']:,} pay-ins, {o['cases']['reserve.paid']:,} withdrawals"),
+    ], reports_misses=True),
+    Benchmark("reserve-restores", "a-simulated-backed-network", "sim --restores --seeds 1000 --keep-going", RESERVE_SIMULATION, [
+        Figure("violations", "Runs with restores that pay a withdrawal twice or leave a gap unreported", lambda o: o["violations"], at_most=0,
+               note=lambda o: f"{o['restores']:,} restores, {o['cases']['reserve.unexplained']:,} forgotten withdrawals"),
+    ], reports_misses=True),
+    Benchmark("reserve-faults", "a-simulated-backed-network", "sim --classic-faults --seeds 100", RESERVE_SIMULATION, [
+        Figure("missed", "Planted classic faults that the simulation misses", lambda o: o["missed"], at_most=0, note=lambda o: f"of {o['planted']}"),
     ], reports_misses=True),
 
     Benchmark("apply", "state-machine-and-storage", "apply", STATE, [
@@ -388,6 +425,21 @@ BENCHMARKS = [
         Figure("survival", "Jobs in which falsifying one step in ten goes unnoticed", lambda o: 100 * o["steps"]["survival"]["measured"], "%", 1),
         Figure("abstaining", "Gain from declining all checks of inference, relative to pay",
                lambda o: 100 * {row["strategy"]: row for row in o["inference"]}["AbstainingVerifier"]["profit"]["measured"], "%", 1),
+    ], reports_misses=True),
+    Benchmark("economy", "cheating-and-verification", "incentives economy", (*STATE, "bench/src/incentives"), [
+        Figure("backed", "Strategies for withdrawable money that gain more than the rules allow in a backed network",
+               lambda o: sum(int(row["backed"]) > int(row["allowed"]) for row in o["gains"].values()), at_most=0,
+               note=lambda o: f"of {len(o['gains'])}"),
+        Figure("ordinary", "The same in an ordinary network", lambda o: sum(int(row["ordinary"]) > int(row["allowed"]) for row in o["gains"].values())),
+    ], reports_misses=True),
+    Benchmark("beacon", "cheating-and-verification", "incentives beacon", (*STATE, "bench/src/incentives"), [
+        Figure("colluding", "Rate at which a forger who colludes with the leader is caught, relative to an honest leader",
+               lambda o: o["caught"]["ThresholdKey"]["colluding"] / o["caught"]["ThresholdKey"]["honest"], digits=2, at_least=1,
+               note=lambda o: f"{100 * o['caught']['ThresholdKey']['honest']:.1f} % of {o['jobs']:,} jobs"),
+        Figure("silent", "The same with one of four coordinators silent",
+               lambda o: o["caught"]["ThresholdKeyAndSilentVoter"]["colluding"] / o["caught"]["ThresholdKeyAndSilentVoter"]["honest"], digits=2, at_least=1),
+        Figure("keyless", "The same before the beacon has a threshold key",
+               lambda o: o["caught"]["NodeKeys"]["colluding"] / o["caught"]["NodeKeys"]["honest"], digits=2),
     ], reports_misses=True),
 
     Benchmark("dispute-money", "disputes", "incentives disputes --count 10000", (*STATE, "bench/src/incentives"), [

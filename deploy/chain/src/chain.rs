@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use ethrex_blockchain::Blockchain;
 use ethrex_blockchain::fork_choice::apply_fork_choice;
 use ethrex_blockchain::payload::{BuildPayloadArgs, create_payload};
-use ethrex_blockchain::{Blockchain, BlockchainOptions};
 use ethrex_common::types::{
     Block, BlockHeader, ELASTICITY_MULTIPLIER, Genesis, Transaction, TxKind,
 };
@@ -47,10 +47,7 @@ impl Chain {
         let mut store = Store::new("", EngineType::InMemory)?;
         store.add_initial_state(genesis(wallets)?).await?;
         let head = store.get_block_header(0)?.context("read the genesis block")?;
-        let blockchain = Arc::new(Blockchain::new(
-            store,
-            BlockchainOptions { max_reorg_depth: Some(u64::MAX), ..Default::default() },
-        ));
+        let blockchain = Arc::new(Blockchain::default_with_store(store));
         blockchain.set_synced();
         let mut chain = Self {
             blockchain,
@@ -210,14 +207,7 @@ impl Chain {
 
     async fn choose(&mut self, head: BlockHeader, finalised: BlockHeader) -> Result<()> {
         let store = self.blockchain.store();
-        apply_fork_choice(
-            store,
-            head.hash(),
-            finalised.hash(),
-            finalised.hash(),
-            self.blockchain.options.max_reorg_depth,
-        )
-        .await?;
+        apply_fork_choice(store, head.hash(), finalised.hash(), finalised.hash(), None).await?;
         (self.head, self.finalised) = (head, finalised);
         Ok(())
     }

@@ -9,10 +9,11 @@ mod token;
 mod wallet;
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Arg, ArgGroup, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use ethrex_common::Address;
 use serde_json::json;
 
@@ -22,8 +23,17 @@ use crate::wallet::{Wallet, parse_address};
 /// Unoptimised builds of ethrex have large stack frames.
 const STACK_BYTES: usize = 64 << 20;
 
-fn main() -> Result<()> {
-    let matches = command().get_matches();
+fn main() -> ExitCode {
+    match execute(command().get_matches()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(matches: ArgMatches) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_stack_size(STACK_BYTES)
@@ -31,7 +41,12 @@ fn main() -> Result<()> {
         .build()?;
     runtime.block_on(runtime.spawn(async move {
         match matches.subcommand().expect("a subcommand is required") {
-            ("run", arguments) => server::run(settings(arguments)?).await,
+            ("run", arguments) => {
+                if arguments.get_flag("exit-with-parent") {
+                    std::thread::spawn(exit_when_input_closes);
+                }
+                server::run(settings(arguments)?).await
+            }
             (name, arguments) => control(name, arguments).await,
         }
     }))?
@@ -74,6 +89,12 @@ fn command() -> Command {
             option("wallets", "8")
                 .value_parser(value_parser!(u64).range(1..=64))
                 .help("The number of funded wallets"),
+        )
+        .arg(
+            Arg::new("exit-with-parent")
+                .long("exit-with-parent")
+                .action(ArgAction::SetTrue)
+                .help("Exits when standard input closes"),
         );
     let transfer = control(
         "transfer",
@@ -172,6 +193,11 @@ async fn control(name: &str, arguments: &ArgMatches) -> Result<()> {
         println!("{result}");
     }
     Ok(())
+}
+
+fn exit_when_input_closes() {
+    let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+    std::process::exit(0);
 }
 
 fn required<T: Clone + Send + Sync + 'static>(arguments: &ArgMatches, name: &str) -> T {

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import coincurve
-import eth_abi
 import pyrevm
 from Crypto.Hash import keccak as keccak_module
+from eth_abi import abi
 
 CHAIN_ID = 31337
 GAS_LIMIT = 10_000_000
@@ -112,7 +112,7 @@ class Revm:
                 raise
             # The selector is that of Error(string).
             reason = re.search(r"output: 0x08c379a0(\w+)", str(error))
-            raise Reverted(eth_abi.decode(["string"], unhex(reason[1]))[0] if reason else "") from None
+            raise Reverted(abi.decode(["string"], unhex(reason[1]))[0] if reason else "") from None
 
 
 class Ethrex:
@@ -131,15 +131,11 @@ class Ethrex:
     @staticmethod
     @contextmanager
     def start(program: str, block_ms: int = 0) -> Iterator["Ethrex"]:
-        with (
-            tempfile.TemporaryDirectory() as data,
-            subprocess.Popen([program, "run", "--data", data, "--block-ms", str(block_ms), "--wallets", "2"], stdout=subprocess.PIPE) as process,
-        ):
-            try:
-                assert process.stdout is not None
-                yield Ethrex(json.loads(process.stdout.readline()))
-            finally:
-                process.kill()
+        command = [program, "run", "--exit-with-parent", "--block-ms", str(block_ms), "--wallets", "2", "--data"]
+        # Leaving the block closes the chain's standard input, and waits for it to exit.
+        with tempfile.TemporaryDirectory() as data, subprocess.Popen([*command, data], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            assert process.stdout is not None
+            yield Ethrex(json.loads(process.stdout.readline()))
 
     def rpc(self, method: str, *parameters: object) -> Any:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}).encode()
@@ -216,10 +212,10 @@ class Code:
         return f"{name}({','.join(types(self.entry(name)['inputs']))})"
 
     def calldata(self, name: str, *arguments: object) -> bytes:
-        return keccak(self.signature(name).encode())[:4] + eth_abi.encode(types(self.entry(name)["inputs"]), arguments)
+        return keccak(self.signature(name).encode())[:4] + abi.encode(types(self.entry(name)["inputs"]), arguments)
 
     def constructor_arguments(self, *arguments: object) -> bytes:
-        return eth_abi.encode(types(self.entry("constructor")["inputs"]), arguments) if arguments else b""
+        return abi.encode(types(self.entry("constructor")["inputs"]), arguments) if arguments else b""
 
     def deploy(self, chain: Chain, sender: Key, *arguments: object) -> "Contract":
         return Contract(chain, self, chain.create(sender, self.creation + self.constructor_arguments(*arguments)))
@@ -235,7 +231,7 @@ class Contract:
         return self.chain.send(sender, self.address, self.code.calldata(name, *arguments), gas)
 
     def view(self, name: str, *arguments: object) -> Any:
-        values = eth_abi.decode(types(self.code.entry(name)["outputs"]), self.chain.call(self.address, self.code.calldata(name, *arguments)))
+        values = abi.decode(types(self.code.entry(name)["outputs"]), self.chain.call(self.address, self.code.calldata(name, *arguments)))
         return values[0] if len(values) == 1 else values
 
     def decode(self, log: Log) -> tuple[Any, ...]:
@@ -243,7 +239,7 @@ class Contract:
         event = next(entry for entry in self.code.abi if entry["type"] == "event" and keccak(self.code.signature(entry["name"]).encode()) == log.topics[0])
         inputs = sorted(event["inputs"], key=lambda field: not field["indexed"])
         indexed = len(log.topics) - 1
-        return event["name"], *eth_abi.decode(types(inputs[:indexed]), b"".join(log.topics[1:])), *eth_abi.decode(types(inputs[indexed:]), log.data)
+        return event["name"], *abi.decode(types(inputs[:indexed]), b"".join(log.topics[1:])), *abi.decode(types(inputs[indexed:]), log.data)
 
 
 def types(fields: list[dict[str, Any]]) -> list[str]:

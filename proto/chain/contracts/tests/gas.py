@@ -2,21 +2,19 @@
 
     deploy/chain/build.sh && PYTHONPATH=proto/chain/contracts python3 proto/chain/contracts/tests/gas.py
 
-The token is the test token behind a proxy, because USDC is behind one too. Three of four signers sign. In the worst cases, every address that
-receives tokens had none before, the sweep is the contract's first transaction, and different senders request and pay. In the typical cases, the
-pay-in address has been swept before, and one sender that already has tokens does everything. The receiver is new in both.
+The token is the test token behind a proxy, because USDC is behind one too. Three of four signers sign. A transfer costs 17,100 gas more if its
+recipient has no tokens yet. That is so for the reserve and the sender in the first sweep, for the receiver of every withdrawal, and for both senders
+in the last withdrawal. The figure of a withdrawal is the sum of its request and its payment.
 """
 
 import json
 import sys
 
-from evm import Contract, Ethrex, Key
+from evm import Contract, Ethrex, Key, keccak
 from world import (
     ACCOUNT,
     DELAY,
     DEPLOYER,
-    ID,
-    OTHER_ID,
     OTHER_SENDER,
     SENDER,
     SWEEP_FEE,
@@ -35,16 +33,22 @@ def measure(chain: Ethrex) -> dict[str, int]:
         assert world.pay_in(100 * TOKEN) == [("Swept", ACCOUNT, 100 * TOKEN - SWEEP_FEE)]
         return world.receipt.gas
 
-    def withdrawal(id: bytes, payer: Key) -> int:
-        world.request(id, receiver=Key(id.hex()).address)
+    def withdrawal(name: str, payer: Key) -> int:
+        id = keccak(name.encode())
+        world.request(id, 10 * TOKEN, Key(name).address)
         request_gas = world.receipt.gas
         chain.advance(DELAY)
         assert world.send("pay", id, sender=payer) == [("Paid", id)]
         return request_gas + world.receipt.gas
 
-    figures = {"sweep_worst": sweep(), "sweep_typical": sweep(), "withdrawal_typical": withdrawal(ID, SENDER)}
-    world.token.send(SENDER, "transfer", DEPLOYER.address, world.balance(SENDER))
-    return figures | {"withdrawal_worst": withdrawal(OTHER_ID, OTHER_SENDER)}
+    world.mint(OTHER_SENDER.address, 1)
+    figures = {
+        "first_sweep": sweep(), "later_sweep": sweep(), "withdrawal_one_sender": withdrawal("one", SENDER),
+        "withdrawal_two_senders": withdrawal("two", OTHER_SENDER),
+    }
+    for sender in (SENDER, OTHER_SENDER):
+        world.token.send(sender, "transfer", DEPLOYER.address, world.balance(sender))
+    return figures | {"withdrawal_two_empty_senders": withdrawal("empty", OTHER_SENDER)}
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ def known_answers() -> str:
     world.pay_in(100 * TOKEN)
     world.request()
     world.propose()
-    arguments = {"withdrawal": [ID], "pay_in_address": [ACCOUNT], "removed": [RECEIVER.address]}
+    arguments: dict[str, list[object]] = {"withdrawal": [ID], "pay_in_address": [ACCOUNT], "removed": [RECEIVER.address]}
     views = [world.describe_view(entry["name"], *arguments.get(entry["name"], [])) for entry in world.code.abi if entry.get("stateMutability") == "view"]
     world.guard("cancel_signers")
     world.propose()

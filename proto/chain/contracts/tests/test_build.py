@@ -1,9 +1,8 @@
 """The committed files are those that the sources generate."""
 
+from build import build
 from known_answers import PATH, known_answers
 from world import CONTRACTS
-
-from build import build
 
 
 def test_the_committed_bytecode_is_that_of_the_sources() -> None:

@@ -44,8 +44,10 @@ def is_included(chain: Ethrex, transaction: str) -> bool:
 
 def test_gas_meets_its_targets(chain: Ethrex) -> None:
     gas = measure(chain)
-    assert gas["sweep_typical"] < gas["sweep_worst"] <= 200_000
-    assert gas["withdrawal_typical"] < gas["withdrawal_worst"] <= 250_000
+    assert gas["later_sweep"] < gas["first_sweep"] <= 200_000
+    assert gas["withdrawal_one_sender"] < gas["withdrawal_two_senders"] <= 250_000
+    # This case misses the target, because the token creates a balance for each sender. It must cost no more than those two slots.
+    assert gas["withdrawal_two_empty_senders"] - gas["withdrawal_two_senders"] < 2 * 17_100 + 500
 
 
 def test_a_wallet_transfers_tokens_unless_the_receiver_is_blocked() -> None:

@@ -6,10 +6,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import eth_abi
-from evm import GAS_LIMIT, Chain, Code, Contract, Key, Receipt, Reverted, keccak, unhex
-
 from build import compile_source
+from eth_abi import abi
+from evm import GAS_LIMIT, Chain, Code, Contract, Key, Receipt, Reverted, keccak, unhex
 
 CONTRACTS = Path(__file__).parent.parent
 
@@ -62,9 +61,9 @@ def hash_struct(name: str, values: Sequence[Any]) -> bytes:
         if kind == "string":
             encoded += keccak(value.encode())
         elif kind.endswith("[]"):
-            encoded += keccak(eth_abi.encode([kind[:-2]] * len(value), value))
+            encoded += keccak(abi.encode([kind[:-2]] * len(value), value))
         else:
-            encoded += eth_abi.encode([kind], [value])
+            encoded += abi.encode([kind], [value])
     return keccak(encoded)
 
 
