@@ -19,6 +19,7 @@
 //! | [`etcd`] | a three-member etcd cluster and its messages |
 //! | [`population`], [`fixtures`] | a state with many accounts, machines and jobs, and log entries to apply to it |
 //! | [`sim`] | deterministic simulation of whole clusters on one thread, with fault injection |
+//! | [`reserve`] | simulates a backed network against a model of its chain, with faults and restores |
 //! | [`market`] | the matching engine in isolation, a naive reference matcher and generated workloads |
 //! | [`drilling`] | simulates machines that cheat at drilling, and measures the consequences |
 //! | [`incentives`] | simulates parties that cheat at blocks, jobs and disputes, and measures their gains |
@@ -47,6 +48,7 @@ pub mod people;
 pub mod population;
 pub mod proxy;
 pub mod report;
+pub mod reserve;
 pub mod route;
 pub mod sim;
 pub mod testbed;

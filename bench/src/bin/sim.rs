@@ -5,6 +5,10 @@
 //! `--verified` runs only seeds that have verified jobs, and `--models` only those that train and serve
 //! language models. `N` then counts only those.
 //!
+//! `--reserve` runs the simulation of a backed network instead, and `--restores` runs it with at least one
+//! restore for each seed. `--classic-faults` plants each classic fault of bridges in that simulation, and
+//! fails unless the seeds detect them all.
+//!
 //! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those
 //! bugs. `--plant all` runs a process for each bug until the simulator detects it.
 //!
@@ -16,9 +20,12 @@
 #[cfg(test)]
 mod tests;
 
-use matrixai_bench::sim::{
-    campaign::{self, Failure, Totals},
-    verified::SeedWorkload,
+use matrixai_bench::{
+    reserve,
+    sim::{
+        campaign::{self, Failure, Totals},
+        verified::SeedWorkload,
+    },
 };
 use matrixai_coordinator::{memory, plants};
 use serde_json::json;
@@ -45,6 +52,8 @@ struct Args {
     plant: Option<String>,
     kept: bool,
     workload: Option<SeedWorkload>,
+    reserve: Option<reserve::Scenario>,
+    classic_faults: bool,
 }
 
 fn main() -> ExitCode {
@@ -57,8 +66,9 @@ fn main() -> ExitCode {
         Ok(args) => args,
         Err(reason) => {
             eprintln!(
-                "{reason}\nusage: sim --seeds N [--from S] [--kept] [--verified|--models] \
-                 [--keep-going] [--plant NAME|list|all]"
+                "{reason}\nusage: sim --seeds N [--from S] [--kept] \
+                 [--verified|--models|--reserve|--restores|--classic-faults] [--keep-going] \
+                 [--plant NAME|list|all]"
             );
             return ExitCode::from(2);
         }
@@ -79,6 +89,12 @@ fn main() -> ExitCode {
             eprintln!("there is no injected bug named {name:?}; use --plant list to see the names");
             return ExitCode::from(2);
         }
+    }
+    if args.classic_faults {
+        return detect_classic_faults(&args);
+    }
+    if let Some(scenario) = args.reserve {
+        return simulate_reserve(&args, scenario);
     }
     let started = Instant::now();
     let plant = args.plant.clone();
@@ -134,8 +150,16 @@ fn main() -> ExitCode {
 }
 
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
-    let mut parsed =
-        Args { seeds: 1, from: 1, keep_going: false, kept: false, workload: None, plant: None };
+    let mut parsed = Args {
+        seeds: 1,
+        from: 1,
+        keep_going: false,
+        kept: false,
+        workload: None,
+        plant: None,
+        reserve: None,
+        classic_faults: false,
+    };
     while let Some(flag) = args.next() {
         let mut number = || {
             let value = args.next().ok_or_else(|| format!("{flag} needs a number"))?;
@@ -147,6 +171,11 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
             "--kept" => parsed.kept = true,
             "--verified" => parsed.workload = Some(SeedWorkload::VerifiedJobs),
             "--models" => parsed.workload = Some(SeedWorkload::LanguageModels),
+            "--reserve" => parsed.reserve = Some(reserve::Scenario::default()),
+            "--restores" => {
+                parsed.reserve = Some(reserve::Scenario { restores: true, plant: None })
+            }
+            "--classic-faults" => parsed.classic_faults = true,
             "--keep-going" => parsed.keep_going = true,
             "--plant" => {
                 parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?)
@@ -155,6 +184,55 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
         }
     }
     Ok(parsed)
+}
+
+/// Runs the simulation of a backed network. Returns exit status 1 on a violation, or if a long campaign
+/// has missed a required case.
+fn simulate_reserve(args: &Args, scenario: reserve::Scenario) -> ExitCode {
+    let (started, plant) = (Instant::now(), args.plant.clone());
+    let mode = if scenario.restores { "--restores" } else { "--reserve" };
+    std::panic::set_hook(Box::new(move |info| {
+        eprintln!("{info}");
+        if let Some(seed) = reserve::current_seed() {
+            eprintln!("violation: a panic\nreplay: {} {mode}", replay(seed, plant.as_deref()));
+        }
+    }));
+    let seeds = args.from..args.from.saturating_add(args.seeds);
+    let totals = reserve::run(scenario, seeds, !args.keep_going);
+    for (seed, reserve::Violation { invariant, details }) in &totals.failures {
+        eprintln!("violation of \"{invariant}\" in seed {seed}:\n  {details}");
+        eprintln!("replay: {} {mode}", replay(*seed, args.plant.as_deref()));
+    }
+    let is_long = totals.runs >= ALL_SENT_AFTER;
+    let unreached = if is_long { totals.counts.unreached(scenario) } else { Vec::new() };
+    if !unreached.is_empty() {
+        eprintln!("no seed reached {unreached:?}: make the simulated faults cause these cases");
+    }
+    let invariants: Vec<_> = totals.failures.values().map(|failure| failure.invariant).collect();
+    let summary = json!({
+        "seeds": totals.runs,
+        "violations": totals.failures.len(),
+        "restores": totals.counts.of("restore"),
+        "cases": totals.counts.0,
+        "wall_s": started.elapsed().as_secs_f64(),
+        "failing_seeds": totals.failures.keys().collect::<Vec<_>>(),
+        "failing_invariants": invariants,
+    });
+    println!("{summary}");
+    ExitCode::from(u8::from(!totals.failures.is_empty() || !unreached.is_empty()))
+}
+
+/// Prints the invariant that each classic fault of bridges breaks. Returns exit status 1 if the seeds
+/// miss a fault.
+fn detect_classic_faults(args: &Args) -> ExitCode {
+    let mut found = serde_json::Map::new();
+    for plant in reserve::Plant::ALL {
+        let violation = plant.detect(args.from..args.from.saturating_add(args.seeds));
+        found.insert(format!("{plant:?}"), violation.map(|of| of.invariant).into());
+    }
+    let missed = found.values().filter(|invariant| invariant.is_null()).count();
+    println!("{}", json!({"planted": found.len(), "missed": missed, "invariants": found}));
+    ExitCode::from(u8::from(missed > 0))
 }
 
 /// Checks that the simulator detects every injected bug. Returns exit status 1 if the seeds miss
@@ -177,8 +255,11 @@ fn find_all(args: &Args) -> ExitCode {
 fn find(name: &str, args: &Args) -> Result<serde_json::Value, String> {
     let this = std::env::current_exe().map_err(|error| error.to_string())?;
     let (seeds, from) = (args.seeds.to_string(), args.from.to_string());
-    let run =
-        Command::new(this).args(["--seeds", &seeds, "--from", &from, "--plant", name]).output();
+    let mode = reserve::INJECTED_BUGS.contains(&name).then_some("--restores");
+    let run = Command::new(this)
+        .args(["--seeds", &seeds, "--from", &from, "--plant", name])
+        .args(mode)
+        .output();
     let output = run.map_err(|error| error.to_string())?;
     let lines = String::from_utf8_lossy(&output.stdout);
     let last: serde_json::Value = serde_json::from_str(lines.lines().last().unwrap_or_default())

@@ -7,3 +7,4 @@ mod drilling;
 mod incentives;
 mod makespan;
 mod market;
+mod reserve;

@@ -19,7 +19,7 @@ pub struct Domain {
 }
 
 /// The terms of a withdrawal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Withdrawal {
     pub id: Hash,
     pub account: [u8; 20],
@@ -29,7 +29,7 @@ pub struct Withdrawal {
 }
 
 /// The signers or the guardians, in ascending order, and the number of them that must agree.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Signers {
     pub addresses: Vec<Address>,
     pub threshold: u32,
@@ -37,7 +37,7 @@ pub struct Signers {
 
 /// A statement that the contract acts on. The signers sign the first three kinds, and the guardians
 /// the others. A nonce is the contract's count of proposals, of pauses or of guardians' actions.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
     Withdrawal { terms: Withdrawal, era: Hash },
     Signers { nonce: u64, signers: Signers, era: Hash },
