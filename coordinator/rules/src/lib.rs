@@ -2,7 +2,7 @@
 //! release's log entries indefinitely, however the host program changes later
 //! (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! The module imports one function, which verifies the beacon's proofs. To make a call, the host
+//! The module imports the functions that verify the beacon's proofs. To make a call, the host
 //! allocates the input buffer with [`room`], writes the input there, calls the function and reads
 //! [`len`] bytes from the returned pointer. The output is valid until the next call.
 

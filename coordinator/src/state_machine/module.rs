@@ -143,6 +143,7 @@ impl RulesModule {
         let mut linker = Linker::new(&engine);
         linker
             .func_wrap("host", "vrf", verify)
+            .and_then(|linker| linker.func_wrap("host", "threshold_vrf", verify_threshold))
             .map_err(ModuleError::of("link the module's imports"))?;
         let instance = linker.instantiate_and_start(&mut store, &module);
         let instance = instance.map_err(ModuleError::of("instantiate the module"))?;
@@ -337,6 +338,16 @@ fn verify(
     else {
         return 0;
     };
+    u32::from(memory.write(&mut caller, output as usize, &proven).is_ok())
+}
+
+/// The host function with which modules from rules version 7 on verify the shares of a beacon round.
+/// It follows the conventions of [`verify`].
+fn verify_threshold(mut caller: Caller<'_, ()>, request: u32, bytes: u32, output: u32) -> u32 {
+    let Some(memory) = caller.get_export("memory").and_then(Extern::into_memory) else { return 0 };
+    let request =
+        memory.data(&caller).get(request as usize..).and_then(|of| of.get(..bytes as usize));
+    let Some(proven) = request.and_then(vrf::threshold::verify_encoded) else { return 0 };
     u32::from(memory.write(&mut caller, output as usize, &proven).is_ok())
 }
 

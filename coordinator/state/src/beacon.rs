@@ -1,22 +1,32 @@
 //! The beacon, which is the ledger's source of randomness (protocol.md §0a).
 //!
-//! Each beacon round carries the VRF proofs of a majority of the voters over the previous round's
+//! Each beacon round carries the shares of a majority of the voters over the previous round's
 //! value R. Every proof is verified here, because all randomness in the protocols derives from the
 //! beacon. *R after X* means the value of the second round applied after event X, because the
 //! contributors to the first round could already have known X.
 //!
-//! Every majority's shares are valid and give another value, so a dishonest coordinator can bias a
-//! round by its choice of shares.
+//! The shares are those of a threshold VRF, so every majority gives the same value and the leader has
+//! no choice. Until the voters have generated their first key (`keys.rs`), and in a cluster with one
+//! voter, the shares are VRF proofs of the node keys.
 
 pub(crate) mod beats;
+mod eras;
+pub(crate) mod keys;
+pub(crate) mod ranking;
+pub(crate) mod round;
 pub(crate) mod tables;
+mod voter;
 
-pub use crate::rows::time::Beacon;
+pub use crate::rows::{
+    beacon::{BeaconKey, EraReport},
+    time::Beacon,
+};
+pub use voter::BeaconVoter;
 
 use crate::{ids::JobId, state::State};
 
 /// The maximum number of jobs that one beacon round advances. The others go first in the next
-/// round.
+/// round, and keep the value of their own.
 const JOBS_PER_BEAT_MAX: usize = 64;
 
 /// Schedules `job` to advance at beacon round `number`, or at the first later round that is not

@@ -1,6 +1,7 @@
 //! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, …. Each beacon round hashes
-//! the VRF outputs of a majority of the coordinators into the next value. A minority cannot predict
-//! that value, but the leader can bias it by choosing the majority.
+//! the output of the coordinators' [threshold VRF](crate::vrf::threshold) into the next value, which
+//! a minority can neither predict nor choose. Until a cluster has a threshold key, a round hashes
+//! the VRF outputs of a majority of the node keys instead.
 
 use crate::{Hash, sha256};
 
@@ -11,8 +12,8 @@ pub fn alpha(chain_id: &Hash, b: u64, prev: &Hash) -> Hash {
     sha256(&[b"MatrixAI/beacon/v1", chain_id, &b.to_le_bytes(), prev])
 }
 
-/// Returns the next beacon value from the previous value and the shares' VRF outputs, ordered by
-/// node ID.
+/// Returns the next beacon value from the previous value and the round's VRF outputs. That is one
+/// output of the threshold key, or those of the node keys in the order of their node ids.
 #[must_use]
 pub fn next(prev: &Hash, betas: &[[u8; 64]]) -> Hash {
     let mut parts: Vec<&[u8]> = Vec::with_capacity(betas.len() + 1);

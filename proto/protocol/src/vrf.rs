@@ -9,6 +9,9 @@
 //! coordinator that proposes a beacon round and then applies it. The most recent valid proofs are
 //! therefore cached.
 
+pub mod dkg;
+pub mod threshold;
+
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::{Scalar, clamp_integer};
 use curve25519_dalek::traits::{IsIdentity, VartimeMultiscalarMul};
@@ -57,6 +60,11 @@ pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
     let secret = Secret::expand(seed);
     // Each attempt fails with probability one half, so the chance that all 256 fail is negligible.
     let h = encode_to_curve(&secret.public, alpha).expect("one of 256 candidates is a point");
+    prove_at(&secret, &h)
+}
+
+/// Returns Gamma = x·H, with the proof that it has the same discrete logarithm as the public key.
+fn prove_at(secret: &Secret, h: &EdwardsPoint) -> [u8; PROOF_BYTES] {
     let h_bytes = h.compress().to_bytes();
     let gamma = secret.x * h;
     let gamma_bytes = gamma.compress().to_bytes();
@@ -79,13 +87,21 @@ pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
 pub fn verify(key: &[u8; 32], alpha: &[u8], proof: &[u8]) -> Option<[u8; OUTPUT_BYTES]> {
     let proof: &[u8; PROOF_BYTES] = proof.try_into().ok()?;
     // Only the last part has a variable length, so distinct inputs have distinct cache keys.
-    let claim = sha512(&[key, proof, alpha]);
+    cached(sha512(&[b"v", key, proof, alpha]), || verify_uncached(key, alpha, proof))
+}
+
+/// Returns the cached output of a claim, or verifies the claim. The first byte that is hashed into
+/// a claim identifies its kind.
+fn cached(
+    claim: [u8; 64],
+    verify: impl FnOnce() -> Option<[u8; OUTPUT_BYTES]>,
+) -> Option<[u8; OUTPUT_BYTES]> {
     let known =
         verified_cache().iter().rev().find(|(other, _)| *other == claim).map(|(_, output)| *output);
     if known.is_some() {
         return known;
     }
-    let output = verify_uncached(key, alpha, proof)?;
+    let output = verify()?;
     let mut cache = verified_cache();
     if cache.len() == CACHE_ENTRIES_MAX {
         cache.pop_front();
@@ -105,6 +121,11 @@ fn verify_uncached(
     alpha: &[u8],
     proof: &[u8; PROOF_BYTES],
 ) -> Option<[u8; OUTPUT_BYTES]> {
+    verify_at(key, &encode_to_curve(key, alpha)?, proof).map(|gamma| output(&gamma))
+}
+
+/// Verifies a result of [`prove_at`], and returns Gamma. It is unique up to a point of small order.
+fn verify_at(key: &[u8; 32], h: &EdwardsPoint, proof: &[u8; PROOF_BYTES]) -> Option<EdwardsPoint> {
     let gamma_bytes: [u8; 32] = proof[..32].try_into().ok()?;
     let c: [u8; CHALLENGE_BYTES] = proof[32..48].try_into().ok()?;
     let s_bytes: [u8; 32] = proof[48..].try_into().ok()?;
@@ -115,12 +136,11 @@ fn verify_uncached(
     }
     let gamma = decode_point(&gamma_bytes)?;
     let s = Option::<Scalar>::from(Scalar::from_canonical_bytes(s_bytes))?;
-    let h = encode_to_curve(key, alpha)?;
 
     let c_scalar = scalar_of(&c);
     let u = EdwardsPoint::vartime_double_scalar_mul_basepoint(&-c_scalar, &y, &s);
-    let v = EdwardsPoint::vartime_multiscalar_mul([s, -c_scalar], [h, gamma]);
-    (challenge(key, &h.compress().to_bytes(), &gamma_bytes, &u, &v) == c).then(|| output(&gamma))
+    let v = EdwardsPoint::vartime_multiscalar_mul([s, -c_scalar], [*h, gamma]);
+    (challenge(key, &h.compress().to_bytes(), &gamma_bytes, &u, &v) == c).then_some(gamma)
 }
 
 /// Returns the output of a proof without verifying the proof (RFC 9381 §5.2), or `None` if Gamma is

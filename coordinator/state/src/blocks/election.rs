@@ -1,12 +1,13 @@
 //! The election of a block's writers (protocol.md §6.2): its randomness, the lottery tickets, and
 //! the voters' signatures on the winners.
 //!
-//! The leader chooses which shares go into a beacon round and which tickets go into the log. An
-//! election therefore needs the shares of all present voters, and each of them signs the winners. A
-//! single coordinator can at most spoil the election, not bias it.
+//! The leader chooses which tickets go into the log, so each present voter signs the winners. While the
+//! beacon has no threshold key, an election also needs the shares of all of them. A single coordinator
+//! can at most spoil the election, not bias it.
 
 use super::cutting::{advance, decide};
 use crate::{
+    beacon::round::Round,
     context::Context,
     ids::{Hash, Key, MachineId, NodeId},
     outcome::Refusal,
@@ -65,39 +66,26 @@ impl BlockRow {
     }
 }
 
-/// Records which voters contributed to the beacon round that follows the value `before`. Returns
-/// the randomness for sampling solo work units, provided that all contributors of the previous
-/// round contributed again. The round's own R is unsuitable, because the leader can choose among
-/// the values of all majorities and so bias which of its units are sampled.
-pub(crate) fn record_shares(
-    state: &mut State,
-    before: &Hash,
-    outputs: &[(NodeId, [u8; 64])],
-) -> Option<Hash> {
-    let (chain, now) =
-        (state.blocks.chain()?, outputs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>());
-    let required = outputs.iter().filter(|(node, _)| chain.last_contributors.contains(node));
-    let required: Vec<[u8; 64]> = required.map(|(_, output)| *output).collect();
-    let complete = !required.is_empty() && required.len() == chain.last_contributors.len();
+/// Records which voters contributed to a beacon round, and returns the randomness for sampling solo
+/// work units. Without a threshold key, all contributors of the previous round must have contributed again.
+pub(crate) fn record_shares(state: &mut State, round: &Round) -> Option<Hash> {
+    let chain = state.blocks.chain()?;
+    let now: BTreeSet<NodeId> = round.contributors.iter().copied().collect();
+    let randomness = round.unbiased_value(chain.last_contributors.iter().copied());
     if chain.last_contributors != now || !now.is_subset(&chain.contributors) {
         let chain = state.blocks.chain_mut()?;
         chain.contributors.extend(&now);
         chain.last_contributors = now;
     }
-    complete.then(|| lottery::randomness(before, &required))
+    randomness
 }
 
 /// Advances the open block if its current stage ends with this beacon round.
-pub(crate) fn on_beat(
-    state: &mut State,
-    ctx: &mut Context,
-    before: &Hash,
-    outputs: &[(NodeId, [u8; 64])],
-) {
+pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, round: &Round) {
     let beat = state.beats.newest().number;
     let Some((stage, times)) = state.open_block().map(|row| (row.stage, row.times)) else { return };
     if stage == BlockStage::Seeding && beat >= times.seed {
-        seed(state, ctx, before, outputs);
+        seed(state, ctx, round);
     } else if stage == BlockStage::Tickets && beat >= times.tickets {
         close_tickets(state, ctx);
     } else if stage == BlockStage::Drawing && beat >= times.drawing {
@@ -109,20 +97,14 @@ pub(crate) fn on_beat(
     }
 }
 
-fn seed(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId, [u8; 64])]) {
+fn seed(state: &mut State, ctx: &mut Context, round: &Round) {
     let Some(row) = state.open_block() else { return };
-    let output = |node| outputs.iter().find(|(of, _)| *of == node).map(|(_, output)| *output);
-    let all: Option<Vec<[u8; 64]>> = state.present(row).map(output).collect();
-    let Some(all) = all.filter(|all| !all.is_empty() && row.total_weight > 0) else {
+    let can_elect = row.total_weight > 0 && state.present(row).next().is_some();
+    let Some(randomness) = round.unbiased_value(state.present(row)).filter(|_| can_elect) else {
         return decide(state, ctx, BlockStage::Undrawn);
     };
     let number = row.header.number;
-    let alpha = lottery::alpha(
-        &state.cluster_id,
-        number,
-        &lottery::randomness(before, &all),
-        &row.weights_root,
-    );
+    let alpha = lottery::alpha(&state.cluster_id, number, &randomness, &row.weights_root);
     if let Some(row) = state.blocks.rows.get_mut(&number) {
         row.header.alpha = alpha;
     }

@@ -6,12 +6,14 @@
 
 use super::{billing, deadlines, objections, tables::CheckKey};
 use crate::{
+    beacon::ranking::Ranking,
     disputes::vote,
     ids::{Hash, JobId, MachineId},
     rows::{
         disputes::{Subject, Verdict},
         jobs::{JobRow, Member, MemberStatus},
         steps::ShareCheck,
+        time::Beacon,
     },
     state::State,
 };
@@ -86,14 +88,13 @@ pub(super) fn eligible<'a>(
     }
 }
 
-/// Records the newest beacon value for the agreed segments that have been waiting for it.
-pub(super) fn record_beacon(state: &mut State, job: JobId) {
+/// Records a beacon round's value for the agreed segments that have been waiting for it.
+pub(super) fn record_beacon(state: &mut State, job: JobId, awaited: Beacon) {
     let Some((_, steps)) = state.training_step_rows(job) else { return };
-    let newest = *state.beats.newest();
     for round in steps.verified.saturating_add(1)..state.steps.next_checkpoint(job) {
         let agreed = state.steps.agreed.get_mut(&(job, round));
-        if let Some(agreed) = agreed.filter(|agreed| agreed.beat <= newest.number) {
-            agreed.beacon.get_or_insert(newest.r);
+        if let Some(agreed) = agreed.filter(|agreed| agreed.beat <= awaited.number) {
+            agreed.beacon.get_or_insert(awaited.r);
         }
     }
 }
@@ -162,5 +163,8 @@ fn choose<'a>(
     let best = candidates.iter().map(|member| finish(member)).min()?;
     candidates.retain(|member| finish(member) <= best.saturating_add(best / 2));
     let mut draw = verifier_draw(rho, position.into(), check.elections);
+    if let Some(ranking) = Ranking::draw(state, &mut draw) {
+        return candidates.into_iter().min_by_key(|member| ranking.of(member.machine));
+    }
     candidates.get(draw.below(candidates.len() as u64) as usize).copied()
 }
