@@ -249,6 +249,7 @@ fn save_memory_if_scarce() {
 /// The command-line option for each setting that has one, sorted by setting name.
 const OPTIONS: &[(&str, &str)] = &[
     ("advertise", "--advertise"),
+    ("chain.url", "--chain-url"),
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
     ("data", "--data FOLDER"),

@@ -2,8 +2,10 @@
 //! file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a
 //! misspelt limit that is silently ignored causes an outage later.
 
+mod chain;
 mod public;
 
+pub use chain::{ChainConfig, ChainUrl};
 pub use public::PublicConfig;
 
 use crate::tokens::{
@@ -72,6 +74,8 @@ pub struct Config {
     pub artifacts: ArtifactsConfig,
     /// The S3 bucket for artifacts and sealed history.
     pub bucket: BucketConfig,
+    /// The chain node of a backed network.
+    pub chain: ChainConfig,
     /// The snapshot schedule and the length of the retained log.
     pub snapshots: SnapshotsConfig,
     /// The retention of the log archive.
@@ -341,6 +345,7 @@ impl Config {
             return Err(ConfigError::Value { key: "advertise", what });
         }
         self.public.validate(self.has_tls_settings())?;
+        self.chain.validate()?;
         if self.rules != 0 && self.rules != rules::NEWEST {
             let newest = rules::NEWEST;
             let what = format!(

@@ -48,6 +48,8 @@ const ERA: &str = "era";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// The name of the file that records where a restored log starts.
 const RESTORED: &str = "restored.json";
+/// The name of the file that records the wall-clock time of the last restore.
+const RESTORED_AT: &str = "restored-at";
 pub(crate) const PRIVATE: u32 = 0o600;
 pub(crate) const PUBLIC: u32 = 0o644;
 
@@ -349,6 +351,15 @@ impl DataDir {
         restored(&self.root)
     }
 
+    /// Returns the wall-clock time of this directory's last restore or recovery, in ms.
+    pub(crate) fn restored_ms(&self) -> Result<Option<u64>, DataDirError> {
+        let path = self.root.join(RESTORED_AT);
+        let Some(bytes) = read(&path)? else { return Ok(None) };
+        let what = "is not a number of milliseconds since the Unix epoch".to_owned();
+        let time_ms = String::from_utf8_lossy(&bytes).trim().parse();
+        time_ms.map(Some).map_err(|_| DataDirError::Foreign { path, what })
+    }
+
     /// Returns the saved ports, which are zero before the first start.
     pub(crate) fn ports(&self) -> Result<Ports, DataDirError> {
         let path = self.root.join("ports.json");
@@ -398,6 +409,7 @@ fn write_join_record(root: &Path, seat: &JoinRecord) -> Result<(), DataDirError>
 
 fn write_restored(root: &Path, restored: Restored) -> Result<(), DataDirError> {
     let json = serde_json::to_vec(&restored).expect("two integers always serialise to JSON");
+    write(&root.join(RESTORED_AT), format!("{}\n", crate::clock::wall_ms()).as_bytes(), PUBLIC)?;
     write(&root.join(RESTORED), &json, PUBLIC)
 }
 

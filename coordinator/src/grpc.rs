@@ -27,6 +27,7 @@ mod peer_processes;
 pub(crate) mod power;
 pub(crate) mod raft;
 mod read_access;
+mod reserve;
 mod rewards;
 mod routes;
 mod sharing;
@@ -53,8 +54,8 @@ use matrixai_proto::{
         gradients_server::GradientsServer, jobs_server::JobsServer,
         join_tokens_server::JoinTokensServer, ledger_server::LedgerServer,
         market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
-        sharing_server::SharingServer, stdin_server::StdinServer, streams_server::StreamsServer,
-        teams_server::TeamsServer, witness_server::WitnessServer,
+        reserve_server::ReserveServer, sharing_server::SharingServer, stdin_server::StdinServer,
+        streams_server::StreamsServer, teams_server::TeamsServer, witness_server::WitnessServer,
     },
 };
 use matrixai_streams::Relay;
@@ -122,6 +123,7 @@ pub(crate) fn services(shared: &Shared, relay: Option<Relay>) -> Result<Routes, 
         .add(service!(JoinTokensServer, join_tokens::JoinTokensService, REQUEST_BYTES_MAX, redeeming: Arc::default()))
         .add(service!(LedgerServer, ledger::LedgerService, CHUNK_BYTES_MAX))
         .add(service!(AccountsServer, accounts::AccountsService, REQUEST_BYTES_MAX))
+        .add(service!(ReserveServer, reserve::ReserveService, REQUEST_BYTES_MAX))
         .add(service!(TeamsServer, teams::TeamsService, REQUEST_BYTES_MAX))
         .add(service!(MarketServer, market::MarketService, REQUEST_BYTES_MAX))
         .add(service!(PowerServer, power::PowerService, REQUEST_BYTES_MAX))

@@ -53,6 +53,7 @@ pub mod referee;
 mod relay;
 pub mod replica;
 mod replies;
+mod reserve;
 mod shared;
 pub mod snapshots;
 mod startup;
@@ -68,8 +69,9 @@ mod web;
 pub mod witness;
 
 pub use config::{
-    ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig,
-    PublicConfig, SnapshotsConfig, TelemetryConfig, TlsConfig, UnknownKeyLimits,
+    ArchiveConfig, ArtifactsConfig, ChainConfig, ChainUrl, Config, ConfigError, DEFAULTS,
+    ListenConfig, LogConfig, PublicConfig, SnapshotsConfig, TelemetryConfig, TlsConfig,
+    UnknownKeyLimits,
 };
 pub use data_dir::DataDirError;
 pub use grpc::assignments::wire as wire_assignment;

@@ -54,7 +54,7 @@ impl NewKeyLimiter {
 /// A token bucket that counts in thousandths of a token, so a rate of r per second adds r units per
 /// millisecond.
 #[derive(Debug)]
-struct TokenBucket {
+pub(crate) struct TokenBucket {
     per_s: u64,
     capacity: u64,
     level: u64,
@@ -64,13 +64,13 @@ struct TokenBucket {
 impl TokenBucket {
     const TOKEN: u64 = 1_000;
 
-    fn new(limits: &config::UnknownKeyLimits) -> Self {
+    pub(crate) fn new(limits: &config::UnknownKeyLimits) -> Self {
         let capacity = u64::from(limits.burst) * Self::TOKEN;
         Self { per_s: limits.per_s.into(), capacity, level: capacity, at_ms: 0 }
     }
 
     /// Takes a token if one is available. A rate of 0 means unlimited.
-    fn take(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn take(&mut self, now_ms: u64) -> bool {
         if self.per_s == 0 {
             return true;
         }

@@ -27,6 +27,7 @@ use crate::{
     records::{Reader, RecordStore},
     relay::Relay,
     replies::CONSISTENCY,
+    reserve::ChainLink,
     snapshots::SnapshotStore,
     submission::Waiter,
     telemetry::Metrics,
@@ -76,6 +77,7 @@ struct Inner {
     new_key_limiter: NewKeyLimiter,
     log_budget: LogBudget,
     aggregator: Aggregator,
+    chain: ChainLink,
     notice: OnceLock<String>,
     /// Set once this coordinator has applied everything that was committed while it was offline.
     caught_up: OnceLock<()>,
@@ -100,6 +102,8 @@ pub(crate) struct Running {
     /// The hash of the snapshot from which the cluster was restored; see
     /// [`crate::data_dir::DataDir::era`].
     pub(crate) era: Vec<u8>,
+    /// The wall-clock time at which this data directory was restored, in ms.
+    pub(crate) restored_ms: Option<u64>,
     /// The directory of all coordinators, including this one.
     pub(crate) directory: Arc<Directory>,
     pub(crate) replica: ReplicaHandle,
@@ -154,6 +158,7 @@ impl Shared {
         let new_key_limiter = NewKeyLimiter::new(&config.strangers);
         let aggregator =
             Aggregator::new(data_dir.gradients(), Arc::clone(&metrics), data_dir.signer());
+        let chain = ChainLink::new(&signer);
         Self(Arc::new(Inner {
             config,
             data_dir,
@@ -174,6 +179,7 @@ impl Shared {
             new_key_limiter,
             log_budget: LogBudget::new(),
             aggregator,
+            chain,
             notice: OnceLock::new(),
             caught_up: OnceLock::new(),
         }))
@@ -391,6 +397,11 @@ impl Shared {
     /// Returns the aggregator of step-synchronous training jobs.
     pub(crate) fn aggregator(&self) -> &Aggregator {
         &self.0.aggregator
+    }
+
+    /// Returns the key for the reserve contract, and this coordinator's knowledge of the chain.
+    pub(crate) fn chain(&self) -> &ChainLink {
+        &self.0.chain
     }
 
     /// Returns the coordinator's configuration.

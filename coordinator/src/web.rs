@@ -8,6 +8,7 @@ mod connections;
 mod gateway;
 mod live;
 mod membership;
+mod reserve;
 
 use crate::{
     grpc::{self, Routes},
@@ -128,6 +129,9 @@ fn routes(service: &mut ServiceConfig) {
     get!("/api/jobs/{id}", api::job);
     get!("/api/accounts", api::accounts);
     get!("/api/drilling", api::drilling);
+    get!("/api/reserve", reserve::status);
+    get!("/api/withdrawals", reserve::withdrawals);
+    get!("/api/pay-in/{id}", reserve::pay_in);
 }
 
 /// Serves the Prometheus metrics.

@@ -1,5 +1,7 @@
-//! The options of `coordinator` that say how it is reached and how it gets its certificate.
+//! The options of `coordinator` that say how it is reached, how it gets its certificate and which chain node
+//! it reads.
 
+use super::reserve::{ChainUrl, chain_url};
 use clap::Args;
 use std::{fmt, path::PathBuf};
 
@@ -43,6 +45,11 @@ pub(crate) struct AccessArgs {
     /// Private key (PEM) of the certificate for the web pages.
     #[arg(long, value_name = "FILE")]
     web_key: Option<PathBuf>,
+    /// URL of this coordinator's own chain node, which a backed network needs. Other users of this
+    /// machine can read a command line, so put a URL with an API key into the settings file or
+    /// into MATRIXAI__CHAIN__URL instead.
+    #[arg(long, value_name = "URL", value_parser = chain_url)]
+    chain_url: Option<ChainUrl>,
 }
 
 impl AccessArgs {
@@ -56,6 +63,7 @@ impl AccessArgs {
             ("public.grpc", self.public_grpc.clone()),
             ("public.web_cert", self.web_cert.as_ref().map(|path| path.display().to_string())),
             ("public.web_key", self.web_key.as_ref().map(|path| path.display().to_string())),
+            ("chain.url", self.chain_url.clone().map(|url| url.0)),
         ];
         given.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }

@@ -154,3 +154,18 @@ fn public_addresses_and_web_certificates_are_validated() {
         assert!(refused(&toml(line)).contains(reason), "{line}");
     }
 }
+
+#[test]
+fn there_is_no_default_chain_node_and_its_url_is_never_quoted() {
+    assert!(load("data = \"/a\"", &[], &[]).unwrap().chain.node().unwrap().is_none());
+    let variables =
+        [("MATRIXAI__CHAIN__URL", "https://ann:hunter2@node.test/v3/hunter2?k=hunter2")];
+    let config = load("data = \"/a\"", &variables, &[]).unwrap();
+    let printed = format!("{config:?} {:?}", config.chain.node().unwrap().unwrap());
+    assert!(!printed.contains("hunter2"), "{printed}");
+    for url in ["node.test/hunter2", "wss://node.test/hunter2", "https://node test/hunter2"] {
+        let refusal = refused(&format!("data = \"/a\"\n[chain]\nurl = \"{url}\"\n"));
+        assert!(refusal.contains("chain.url") && !refusal.contains("hunter2"), "{refusal}");
+    }
+    assert!(refused("data = \"/a\"\n[chain]\npoll_interval_ms = 0\n").contains("from 20 to 60000"));
+}

@@ -337,6 +337,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
                     node,
                     grpc: grpc.clone(),
                     web: web.clone(),
+                    reserve_signer: shared.chain().key.address().to_vec(),
                 }
             });
         return GetStatusReply { role, now_ms, version, founding, ..GetStatusReply::default() };

@@ -49,6 +49,7 @@ pub(super) fn start_member(
     let genesis_config = state.genesis_config().clone();
     let cluster_id = *state.cluster_id();
     let era = shared.data_dir().era().map_err(|error| error.to_string())?;
+    let restored_ms = shared.data_dir().restored_ms().map_err(|error| error.to_string())?;
     let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
     let introducers = seat.as_ref().and_then(JoinRecord::introducers);
     let initial_peers: Vec<Peer> =
@@ -132,7 +133,8 @@ pub(super) fn start_member(
             rules: shared.config().newest_rules(),
         },
         view.clone(),
-    );
+    )
+    .maintaining_beacon(&era);
     let (views, views_of) = watch::channel(view.clone());
     let (status, status_of) = watch::channel(NodeView::default());
     let directory = Arc::new(Directory::new(views_of.clone(), status_of.clone(), initial_peers));
@@ -179,6 +181,7 @@ pub(super) fn start_member(
     tokio::spawn(crate::history::repair::run(shared.clone()));
     tokio::spawn(findings::run::<Comparison>(shared.clone()));
     tokio::spawn(findings::run::<Hearing>(shared.clone()));
+    tokio::spawn(crate::reserve::run(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
     tracing::info!(
         node,
@@ -191,6 +194,7 @@ pub(super) fn start_member(
         cluster_id,
         node,
         era,
+        restored_ms,
         directory,
         replica,
         relay,

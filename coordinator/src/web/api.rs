@@ -31,12 +31,12 @@ pub(super) struct Paging {
 }
 
 /// Parses a hexadecimal id from a URL path.
-fn id_of(hex: &str) -> Option<[u8; 20]> {
+pub(super) fn id_of(hex: &str) -> Option<[u8; 20]> {
     hex::decode(hex).ok()?.try_into().ok()
 }
 
 /// Responds with the JSON that `of` builds from this coordinator's local view.
-fn respond(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
+pub(super) fn respond(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
     let Ok(state) = shared.stale_view() else {
         let error = json!({ "error": "not initialised: run matrixai cluster init" });
         return HttpResponse::ServiceUnavailable().json(error);

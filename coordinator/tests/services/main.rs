@@ -11,6 +11,7 @@ mod founded;
 mod membership;
 mod private;
 mod reads;
+mod reserve;
 mod sessions;
 mod sharing;
 mod site;

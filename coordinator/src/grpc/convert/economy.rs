@@ -5,6 +5,7 @@ use matrixai_state::{
     State,
     ids::AccountId,
     ledger::supply::{ExternalRow, MonetaryOperation, Supply},
+    rewards::DailyRewards,
 };
 
 /// Returns the economy's totals and parameters, and the action recorded under an external
@@ -14,6 +15,8 @@ pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
     let Supply { from_faucet, emitted, issued, redeemed } = *state.supply();
     let next_epoch = state.closed_epochs().saturating_add(1);
     let balance = |id| state.account(id).map(|row| row.balance).unwrap_or_default().to_string();
+    let solvency = state.solvency();
+    let withdrawn = solvency.map(|of| of.paid_out.units().saturating_add(of.withdrawing.units()));
     v1::GetEconomyReply {
         minted: state.minted().to_string(),
         burned: state.burned().to_string(),
@@ -21,6 +24,8 @@ pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
         emitted: emitted.to_string(),
         issued: issued.to_string(),
         redeemed: redeemed.to_string(),
+        paid_in: solvency.map(|of| of.paid_in.to_string()).unwrap_or_default(),
+        withdrawn: withdrawn.map(|units| units.to_string()).unwrap_or_default(),
         issue_max: economy.issue_max.to_string(),
         issuer: state.issuer().map(|id| id.0.to_vec()).unwrap_or_default(),
         treasury: balance(AccountId::TREASURY),
@@ -39,6 +44,12 @@ pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
         block_ms: state.block_ms(),
         daily_block_rewards: state.daily_block_rewards().to_string(),
         owed_for_blocks: state.owed_for_blocks().to_string(),
+        daily_rewards: state.is_backed().then(|| {
+            let DailyRewards { subsidy, campaigns, blocks } = state.daily_rewards();
+            let [subsidy, campaigns, blocks] =
+                [subsidy, campaigns, blocks].map(|of| of.to_string());
+            v1::DailyRewards { subsidy, campaigns, blocks }
+        }),
         external: state.external(reference).map(|row| external(state, row)),
     }
 }
