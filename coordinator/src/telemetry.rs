@@ -8,6 +8,7 @@ mod census;
 mod full;
 mod metrics;
 mod registry;
+mod reserve;
 pub(crate) mod scrape;
 
 pub(crate) use metrics::Metrics;

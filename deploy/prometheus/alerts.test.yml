@@ -55,6 +55,23 @@ tests:
             exp_annotations: {summary: "The cluster has no leader, so no command can be committed.", runbook: "docs/operate/runbook.md#a-coordinator-is-down-or-slow"}
   - interval: 1m
     input_series:
+      - {series: 'matrixai_beacon_key_needed{job="matrixai-coordinator",instance="a"}', values: 1x2 0x17 1x60}
+      - {series: 'matrixai_beacon_faulty_dealers{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIBeaconKeyMissing, eval_time: 2m}
+      - {alertname: MatrixAIBeaconDealerFaulty, eval_time: 19m}
+      - alertname: MatrixAIBeaconKeyMissing
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The voters have not generated the beacon's key, so the leader may be able to bias the verification samples.", runbook: "docs/operate/runbook.md#the-beacon-has-no-key"}
+      - alertname: MatrixAIBeaconDealerFaulty
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "A coordinator has dealt an invalid share of the beacon's key. Replace it.", runbook: "docs/operate/runbook.md#the-beacon-has-no-key"}
+  - interval: 1m
+    input_series:
       - {series: 'matrixai_applied_index{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1200x60}
     alert_rule_test:
       - {alertname: MatrixAILogStands, eval_time: 19m}
@@ -409,3 +426,131 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-gateway, instance: a}
             exp_annotations: {summary: "a has failed to read or write its data directory.", runbook: "docs/operate/runbook.md#a-gateway-reports-a-problem"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_halted{job="matrixai-coordinator",instance="a",reason="shortfall"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveShortfall, eval_time: 19m}
+      - alertname: MatrixAIReserveShortfall
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The reserve contract holds less than the network owes, so withdrawals are stopped. Run `matrixai reserve status`.", runbook: "docs/operate/runbook.md#the-reserve-has-a-shortfall"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_halted{job="matrixai-coordinator",instance="a",reason="unexplained_withdrawal"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveUnexplainedWithdrawal, eval_time: 19m}
+      - alertname: MatrixAIReserveUnexplainedWithdrawal
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The reserve contract has a withdrawal that the ledger lacks. Unless the ledger was restored, the keys of signers may be stolen.", runbook: "docs/operate/runbook.md#a-withdrawal-is-unexplained"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_halted{job="matrixai-coordinator",instance="a",reason="restoring"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveRestoring, eval_time: 19m}
+      - alertname: MatrixAIReserveRestoring
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The ledger was restored, and withdrawals wait until all earlier signatures have expired.", runbook: "docs/operate/runbook.md#restoring-a-backed-network"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_halted{job="matrixai-coordinator",instance="a",reason="paused"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReservePaused, eval_time: 19m}
+      - alertname: MatrixAIReservePaused
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The reserve contract is paused, and only its guardians can resume it.", runbook: "docs/operate/runbook.md#the-reserve-contract-is-paused"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_halted{job="matrixai-coordinator",instance="a",reason="no_tolerance"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveWithoutTolerance, eval_time: 19m}
+      - alertname: MatrixAIReserveWithoutTolerance
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The cluster tolerates no dishonest coordinator, so no money enters or leaves.", runbook: "docs/operate/runbook.md#the-cluster-tolerates-nobody"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_chain_node_failing{job="matrixai-coordinator",instance="a"}', values: 0x5 1 0x13 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIChainNodeUnreachable, eval_time: 19m}
+      - alertname: MatrixAIChainNodeUnreachable
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
+            exp_annotations: {summary: "a cannot read the chain. Its log has the reason.", runbook: "docs/operate/runbook.md#a-chain-node-is-down-or-behind"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_chain_finalised_time_seconds{job="matrixai-coordinator",instance="a"}', values: 1+60x20 1201x90}
+      - {series: 'matrixai_chain_finalised_time_seconds{job="matrixai-coordinator",instance="b"}', values: 0x110}
+    alert_rule_test:
+      - {alertname: MatrixAIChainNodeBehind, eval_time: 19m}
+      - alertname: MatrixAIChainNodeBehind
+        eval_time: 95m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
+            exp_annotations: {summary: "The last finalised block that a has read is more than an hour old.", runbook: "docs/operate/runbook.md#a-chain-node-is-down-or-behind"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_chain_disagreements_total{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+      - {series: 'matrixai_chain_reports_differ{job="matrixai-coordinator",instance="a"}', values: 0x4 1 0x75}
+    alert_rule_test:
+      - alertname: MatrixAIChainReportsDisagree
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "Coordinators have reported one finalised event differently, so a coordinator or its chain node is faulty or dishonest.", runbook: "docs/operate/runbook.md#coordinators-disagree-about-the-chain"}
+      - {alertname: MatrixAIChainReportsDisagree, eval_time: 19m}
+      - alertname: MatrixAIChainReportsDisagree
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "Coordinators have reported one finalised event differently, so a coordinator or its chain node is faulty or dishonest.", runbook: "docs/operate/runbook.md#coordinators-disagree-about-the-chain"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_chain_finalised_events{job="matrixai-coordinator",instance="a"}', values: 2+1x80}
+      - {series: 'matrixai_reserve_events{job="matrixai-coordinator",instance="a"}', values: 0+1x20 20x60}
+    alert_rule_test:
+      - {alertname: MatrixAIChainEventsNotApplied, eval_time: 19m}
+      - alertname: MatrixAIChainEventsNotApplied
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "A coordinator has seen a finalised event ten minutes ago, but no quorum has reported it.", runbook: "docs/operate/runbook.md#coordinators-disagree-about-the-chain"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_overdue_seconds{job="matrixai-coordinator",instance="a"}', values: 1200x20 3601x60}
+    alert_rule_test:
+      - {alertname: MatrixAIWithdrawalsOverdue, eval_time: 19m}
+      - alertname: MatrixAIWithdrawalsOverdue
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "A withdrawal has been waiting for its request or its payment for more than an hour.", runbook: "docs/operate/runbook.md#withdrawals-are-overdue"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_signers_differ{job="matrixai-coordinator",instance="a"}', values: 0 1x17 0x1 1x90}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveSignersDiffer, eval_time: 19m}
+      - alertname: MatrixAIReserveSignersDiffer
+        eval_time: 95m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The signers of the reserve contract are not the voting coordinators, and no change is under way.", runbook: "docs/operate/runbook.md#the-signers-differ-from-the-members"}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_reserve_foreign_signers_proposed{job="matrixai-coordinator",instance="a"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIReserveForeignSignersProposed, eval_time: 19m}
+      - alertname: MatrixAIReserveForeignSignersProposed
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "A proposal would add a signer that is not a voting coordinator. The guardians can cancel it until its delay ends.", runbook: "docs/operate/runbook.md#the-signers-differ-from-the-members"}

@@ -47,6 +47,19 @@ groups:
         annotations:
           summary: "A coordinator has signed two different entries for one position of the log. Save the proof with `matrixai cluster evidence`."
           runbook: docs/operate/runbook.md#a-coordinator-has-lied
+      - alert: MatrixAIBeaconKeyMissing
+        expr: max(matrixai_beacon_key_needed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The voters have not generated the beacon's key, so the leader may be able to bias the verification samples."
+          runbook: docs/operate/runbook.md#the-beacon-has-no-key
+      - alert: MatrixAIBeaconDealerFaulty
+        expr: max(matrixai_beacon_faulty_dealers) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A coordinator has dealt an invalid share of the beacon's key. Replace it."
+          runbook: docs/operate/runbook.md#the-beacon-has-no-key
       - alert: MatrixAIDisputeNotDecided
         expr: max(matrixai_disputes{stage="judging"}) > 0
         for: 20m
@@ -182,6 +195,85 @@ groups:
         annotations:
           summary: "The TLS certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires within 14 days."
           runbook: docs/operate/runbook.md#renewing-certificates
+  - name: matrixai-reserve
+    rules:
+      - alert: MatrixAIReserveShortfall
+        expr: max(matrixai_reserve_halted{reason="shortfall"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The reserve contract holds less than the network owes, so withdrawals are stopped. Run `matrixai reserve status`."
+          runbook: docs/operate/runbook.md#the-reserve-has-a-shortfall
+      - alert: MatrixAIReserveUnexplainedWithdrawal
+        expr: max(matrixai_reserve_halted{reason="unexplained_withdrawal"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The reserve contract has a withdrawal that the ledger lacks. Unless the ledger was restored, the keys of signers may be stolen."
+          runbook: docs/operate/runbook.md#a-withdrawal-is-unexplained
+      - alert: MatrixAIReserveRestoring
+        expr: max(matrixai_reserve_halted{reason="restoring"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The ledger was restored, and withdrawals wait until all earlier signatures have expired."
+          runbook: docs/operate/runbook.md#restoring-a-backed-network
+      - alert: MatrixAIReservePaused
+        expr: max(matrixai_reserve_halted{reason="paused"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The reserve contract is paused, and only its guardians can resume it."
+          runbook: docs/operate/runbook.md#the-reserve-contract-is-paused
+      - alert: MatrixAIReserveWithoutTolerance
+        expr: max(matrixai_reserve_halted{reason="no_tolerance"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster tolerates no dishonest coordinator, so no money enters or leaves."
+          runbook: docs/operate/runbook.md#the-cluster-tolerates-nobody
+      - alert: MatrixAIChainNodeUnreachable
+        expr: matrixai_chain_node_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the chain. Its log has the reason."
+          runbook: docs/operate/runbook.md#a-chain-node-is-down-or-behind
+      - alert: MatrixAIChainNodeBehind
+        expr: time() - (matrixai_chain_finalised_time_seconds > 0) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last finalised block that {{ $labels.instance }} has read is more than an hour old."
+          runbook: docs/operate/runbook.md#a-chain-node-is-down-or-behind
+      - alert: MatrixAIChainReportsDisagree
+        expr: sum(increase(matrixai_chain_disagreements_total[1h])) > 0 or max(matrixai_chain_reports_differ) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Coordinators have reported one finalised event differently, so a coordinator or its chain node is faulty or dishonest."
+          runbook: docs/operate/runbook.md#coordinators-disagree-about-the-chain
+      - alert: MatrixAIChainEventsNotApplied
+        expr: max(matrixai_chain_finalised_events offset 10m) > max(matrixai_reserve_events)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A coordinator has seen a finalised event ten minutes ago, but no quorum has reported it."
+          runbook: docs/operate/runbook.md#coordinators-disagree-about-the-chain
+      - alert: MatrixAIWithdrawalsOverdue
+        expr: max(matrixai_reserve_overdue_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A withdrawal has been waiting for its request or its payment for more than an hour."
+          runbook: docs/operate/runbook.md#withdrawals-are-overdue
+      - alert: MatrixAIReserveSignersDiffer
+        expr: max(matrixai_reserve_signers_differ) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The signers of the reserve contract are not the voting coordinators, and no change is under way."
+          runbook: docs/operate/runbook.md#the-signers-differ-from-the-members
+      - alert: MatrixAIReserveForeignSignersProposed
+        expr: max(matrixai_reserve_foreign_signers_proposed) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A proposal would add a signer that is not a voting coordinator. The guardians can cancel it until its delay ends."
+          runbook: docs/operate/runbook.md#the-signers-differ-from-the-members
   - name: matrixai-processes
     rules:
       - alert: MatrixAIDiskLow

@@ -35,6 +35,7 @@ const PAID: [Cause; 6] = [
 #[derive(Debug, Clone)]
 pub(crate) struct ActivityMetrics {
     machines_lost: IntCounter,
+    chain_disagreements: IntCounter,
     units: IntCounterVec,
     blocks: IntCounterVec,
     submitted: IntCounter,
@@ -80,6 +81,11 @@ impl ActivityMetrics {
                 r,
                 "matrixai_machines_lost_total",
                 &help("Number of times that a machine went offline"),
+            ),
+            chain_disagreements: counter(
+                r,
+                "matrixai_chain_disagreements_total",
+                &help("Number of reports of a chain event that differed from the quorum's"),
             ),
             units: counters(
                 r,
@@ -147,6 +153,7 @@ impl ActivityMetrics {
         for event in events {
             match event.kind.split_once('.') {
                 Some(("machine", "lost")) => self.machines_lost.inc(),
+                Some(("reserve", "disagreement")) => self.chain_disagreements.inc(),
                 Some(("unit", verdict @ ("accepted" | "rejected" | "void" | "forfeited"))) => {
                     self.units.with_label_values(&[verdict]).inc();
                 }

@@ -95,14 +95,14 @@ impl Census {
 
 /// A set of metrics whose help texts all explain how to aggregate them.
 #[derive(Default)]
-struct Replicated(MetricsPage);
+pub(super) struct Replicated(MetricsPage);
 
 impl Replicated {
-    fn one(&mut self, name: &str, help: &str, value: f64) {
+    pub(super) fn one(&mut self, name: &str, help: &str, value: f64) {
         self.0.add(name, &Self::help(help), value);
     }
 
-    fn by<'a>(
+    pub(super) fn by<'a>(
         &mut self,
         name: &str,
         help: &str,
@@ -121,6 +121,7 @@ fn count(state: &State) -> MetricsPage {
     let mut sheet = Replicated::default();
     roots(state, &mut sheet);
     money(state, &mut sheet);
+    super::reserve::replicated(state, &mut sheet);
     market(state, &mut sheet);
     machines(state, &mut sheet);
     jobs(state, &mut sheet);

@@ -63,6 +63,16 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
             "Number of tiles of records that this coordinator lacks or cannot read",
             running.records.missing_tiles(&state) as f64,
         );
+        own.add(
+            "matrixai_beacon_key_needed",
+            "1 while the current voters have not generated the beacon's threshold key",
+            (!state.is_former() && state.needs_beacon_key()).into(),
+        );
+        own.add(
+            "matrixai_beacon_faulty_dealers",
+            "Number of voters that are proven to have dealt an invalid share of the beacon's key",
+            state.faulty_dealers().count() as f64,
+        );
     }
     if let Some(tls) = shared.certificates() {
         let expiries = [("own", tls.own_expiry_s()), ("authority", tls.authority_expiry_s())];
@@ -73,6 +83,7 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
             expiries.into_iter().filter_map(|(of, expiry_s)| Some((of, expiry_s? as f64))),
         );
     }
+    super::reserve::own(shared, &mut own);
     let mut page = metrics.text().map_err(|error| error.to_string())?;
     page.push_str(own.text());
     if let Ok(state) = shared.stale_view() {
