@@ -9,6 +9,7 @@
 //! | [`source`] | reads the log from a directory of sealed archive files, verifying every byte |
 //! | [`offline`] | reads the rest of the log from the data directory of a stopped coordinator |
 //! | [`following`] | compares each coordinator's signed entries with those of the others and with the replay |
+//! | [`reserve`] | compares the ledger of a backed network with the chain |
 //! | [`mod@run`] | combines these steps, one chunk of the log at a time |
 //!
 //! The state machine verifies beacon shares. Proofs of possession of enrolled keys are verified
@@ -22,6 +23,7 @@ pub mod attestations;
 mod discrepancy;
 pub mod following;
 pub mod offline;
+pub mod reserve;
 pub mod run;
 pub mod signatures;
 pub mod source;
@@ -90,7 +92,7 @@ pub struct Auditor {
 }
 
 /// The result of a successful audit.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct AuditVerdict {
     /// The numbers of log entries, commands and other items that the audit checked.
     pub counts: AuditCounts,
@@ -104,6 +106,8 @@ pub struct AuditVerdict {
     /// The money supply in minor units: minted minus burned, which equals the sum of all balances
     /// and holds.
     pub money: u128,
+    /// The reserve after the last entry, if the network is backed.
+    pub reserve: Option<reserve::LedgerReserve>,
 }
 
 impl Auditor {
@@ -297,6 +301,7 @@ impl Auditor {
             root: self.state.root(),
             attested: self.attestations.last_attested(),
             money: self.state().minted().units() - self.state().burned().units(),
+            reserve: reserve::LedgerReserve::of(self.state()),
         })
     }
 }

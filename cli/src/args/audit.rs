@@ -1,6 +1,9 @@
 //! Arguments of `audit`.
 
-use super::block::AuditBlockArgs;
+use super::{
+    block::AuditBlockArgs,
+    reserve::{ChainUrl, chain_url},
+};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -31,6 +34,10 @@ pub(crate) struct ReplayArgs {
     /// Genesis file that the log must belong to; by default the genesis of the audited source.
     #[arg(long, requires = "from")]
     pub(crate) genesis: Option<PathBuf>,
+    /// URL of your own chain node, against which the ledger of a backed network is checked: the
+    /// reserve contract's code, every event that the ledger has applied, and the contract's balance.
+    #[arg(long, value_name = "URL", env = "MATRIXAI_CHAIN_URL", hide_env_values = true, value_parser = chain_url)]
+    pub(crate) chain_url: Option<ChainUrl>,
 }
 
 #[derive(Debug, Subcommand)]

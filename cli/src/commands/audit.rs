@@ -4,6 +4,7 @@
 mod dispute;
 pub(super) mod live;
 pub(super) mod replay;
+mod solvency;
 
 use super::{CliContext, paging};
 use crate::{

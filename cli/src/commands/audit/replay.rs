@@ -6,12 +6,13 @@
 // audit.
 #![allow(clippy::result_large_err)]
 
-use super::live;
+use super::{live, solvency::SolvencyReport};
 use crate::{
     args::ReplayArgs,
     commands::CliContext,
     output::{self, Format},
 };
+use matrixai_chain::ChainNode;
 use matrixai_client::{Client, Error, Result, ask};
 use matrixai_coordinator::{
     archive::{ArchiveEntry, ArchiveHead, SealedFiles},
@@ -31,12 +32,19 @@ use std::{
 pub(crate) async fn replay(context: &CliContext, args: ReplayArgs) -> Result<()> {
     let from = args.from.clone().unwrap_or_default();
     let format = context.format;
+    let node = args.chain_url.as_ref().map(|url| ChainNode::connect(&url.0)).transpose();
+    let node = node.map_err(|error| Error::usage(format!("--chain-url: {error}")))?;
     let client = match (&args.data, &args.segments) {
         (None, None) => Some(context.client().await?),
         _ => None,
     };
     let genesis = genesis(client.as_ref(), &args).await?;
     let mut auditor = new_auditor(&from, &genesis)?;
+    if node.is_some() && !auditor.state().is_backed() {
+        return Err(Error::usage(
+            "this network is not backed by a token: omit --chain-url, and unset MATRIXAI_CHAIN_URL",
+        ));
+    }
     let entries = match client {
         Some(client) => {
             for start in live::archive_starts(&client).await {
@@ -46,9 +54,14 @@ pub(crate) async fn replay(context: &CliContext, args: ReplayArgs) -> Result<()>
         }
         None => None,
     };
-    let audited = tokio::task::spawn_blocking(move || audit(auditor, entries, &args));
-    let verdict = audited.await.map_err(|error| Error::local("finish the audit", error))?;
-    print_verdict(format, &from, verdict)
+    let audited = tokio::task::spawn_blocking(move || {
+        let verdict = audit(auditor, entries, &args);
+        let reserve = verdict.as_ref().ok().and_then(|(verdict, _)| verdict.reserve.clone());
+        (verdict, reserve.map(|reserve| SolvencyReport::new(reserve, node)))
+    });
+    let (verdict, solvency) =
+        audited.await.map_err(|error| Error::local("finish the audit", error))?;
+    print_verdict(format, &from, verdict, solvency.as_ref())
 }
 
 /// Loads the genesis from the `--genesis` file, the data directory or the live cluster.
@@ -186,6 +199,7 @@ fn print_verdict(
     format: Format,
     from: &str,
     audited: std::result::Result<(AuditVerdict, AuditProgress), AuditError>,
+    solvency: Option<&SolvencyReport>,
 ) -> Result<()> {
     let (verdict, progress) = match audited {
         Ok(audited) => audited,
@@ -214,20 +228,23 @@ fn print_verdict(
     };
     let counts = verdict.counts;
     let seconds = progress.elapsed.as_secs_f64();
-    let value = json!({
+    let mut value = json!({
         "from": from, "index": verdict.index, "root": hex::encode(verdict.root), "money": verdict.money.to_string(),
         "attested_epoch": attested.0, "attested_index": attested.1,
         "entries": counts.entries, "envelopes": counts.envelopes, "commands": counts.commands,
         "movements": counts.movements, "epochs": counts.epochs, "roots": counts.roots, "segments": counts.segments,
         "seconds": seconds, "signatures_per_s": counts.envelopes as f64 / seconds.max(1e-3), "difference": Value::Null,
     });
+    if let Some(solvency) = solvency {
+        value["reserve"] = solvency.value();
+    }
     output::show(format, &value, || {
         format!(
             "entries up to {} replayed from {start}: {} envelopes with good signatures, {} \
              commands, {} movements that add up\n{} of {} epochs agree with the roots, {} with \
              the log hashes that a majority signed, the last closed by entry {}\n{} later entries \
              are not attested yet, and are backed only by this source and their senders' \
-             signatures\nstate root {}",
+             signatures\nstate root {}{}",
             verdict.index,
             counts.envelopes,
             counts.commands,
@@ -237,10 +254,11 @@ fn print_verdict(
             counts.segments,
             attested.1,
             verdict.index - attested.1,
-            hex::encode(verdict.root)
+            hex::encode(verdict.root),
+            solvency.map(|solvency| format!("\n{}", solvency.text())).unwrap_or_default()
         )
     });
-    Ok(())
+    solvency.map_or(Ok(()), SolvencyReport::verdict)
 }
 
 pub(crate) fn difference_value(difference: &Discrepancy) -> Value {
