@@ -7,6 +7,7 @@ use crate::{
     problem::{PageError, Result},
     request_context::RequestContext,
     site::ask,
+    withdrawal_form::{self, WithdrawalForm},
 };
 use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
 use matrixai_protocol::{
@@ -84,6 +85,9 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
             let to = if form.text("account").is_empty() { Vec::new() } else { form.id("account")? };
             (Kind::SetPayout(v1::SetPayout { to }), "/account")
         }
+        withdrawal_form::ACTION => {
+            (WithdrawalForm::parse(&context.genesis, form)?.command(), "/account#withdrawals")
+        }
         "rent" => {
             // An order for an offer that no longer exists also succeeds, but rents nothing. The
             // next page reports that.
@@ -154,6 +158,13 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
         _ => return Err(PageError::not_found("There is no such page.")),
     };
     Ok(FormAction { commands: vec![command], linked: false, next: form.next(next) })
+}
+
+/// Returns the terms that the wallet shows beside an action's commands, which do not contain them.
+pub(crate) fn terms(context: &RequestContext, name: &str, form: &Form) -> Option<String> {
+    let withdrawal = (name == withdrawal_form::ACTION)
+        .then(|| WithdrawalForm::parse(&context.genesis, form).ok());
+    withdrawal.flatten().map(|withdrawal| withdrawal.terms())
 }
 
 /// Returns the amount of test money that one faucet request gives, in minor units.

@@ -1,5 +1,5 @@
-//! The confirmation page shown under `matrixai open` before money is sent or redirected, or a member is
-//! revoked. On a coordinator, the browser's wallet asks for confirmation instead.
+//! The confirmation page shown under `matrixai open` before money is sent, withdrawn or redirected, or a
+//! member is revoked. On a coordinator, the browser's wallet asks for confirmation instead.
 
 use crate::{
     components::{self, card, heading, paragraph, stack},
@@ -10,6 +10,7 @@ use crate::{
     request_context::RequestContext,
     response, signing,
     widgets::{self, ButtonStyle},
+    withdrawal_form::{self, WithdrawalForm},
 };
 use actix_web::{HttpResponse, web::Payload};
 use matrixai_protocol::money;
@@ -23,7 +24,7 @@ pub(crate) fn action(context: &RequestContext, action_name: &str) -> String {
 /// it. Nothing is signed here.
 pub(crate) async fn page(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     signing::local_agent(context)?;
-    let question = question(context.path_param("deed"), &signing::form(body).await?)?;
+    let question = question(context, context.path_param("deed"), &signing::form(body).await?)?;
     let content = stack([
         heading("Confirm", &"Nothing has been done yet."),
         card("confirm", "Confirm", &question),
@@ -31,7 +32,7 @@ pub(crate) async fn page(context: &RequestContext, body: Payload) -> Result<Http
     Ok(response::page(context, &Page::new(Section::Account, "Confirm", content).without_refresh()))
 }
 
-fn question(action_name: &str, form: &Form) -> Result<Html> {
+fn question(context: &RequestContext, action_name: &str, form: &Form) -> Result<Html> {
     let account = || form.id("account").map(|id| components::full_id(&id));
     let (text, button) = match action_name {
         "send" => {
@@ -41,6 +42,16 @@ fn question(action_name: &str, form: &Form) -> Result<Html> {
                 &[&amount, &account()?],
             );
             (text, format!("Yes, send {amount} MAI"))
+        }
+        withdrawal_form::ACTION => {
+            let withdrawal = WithdrawalForm::parse(&context.genesis, form)?;
+            let amount = money::exact(withdrawal.amount);
+            let text = html(
+                "Withdraw <b>{} MAI</b> to the address <span class=\"id\">{}</span>? {} A withdrawal \
+                 cannot be undone.",
+                &[&amount, &withdrawal.receiver.to_string(), &withdrawal.terms()],
+            );
+            (text, format!("Yes, withdraw {amount} MAI"))
         }
         "payout" => {
             let to = match form.text("account") {

@@ -20,6 +20,8 @@ pub enum Flow {
     Refunded,
     /// Earlier earnings that have now become available to spend.
     PaidOut,
+    /// Money that has left a backed network for an address on the chain.
+    Withdrawn,
 }
 
 /// The causes of money movements that an account statement shows as losses.
@@ -46,11 +48,13 @@ impl Flow {
             (EARNINGS.contains(&&*movement.cause), LOSSES.contains(&&*movement.cause));
         match balance.saturating_add(held) {
             ..0 if losses => Self::Lost,
+            ..0 if movement.cause.starts_with("withdrawal") => Self::Withdrawn,
             ..0 => Self::Spent,
             0 if balance < 0 => Self::Reserved,
             0 if earnings => Self::PaidOut,
             0 => Self::Refunded,
             _ if earnings => Self::Earned,
+            _ if movement.cause == "withdrawal_refund" => Self::Refunded,
             _ => Self::Received,
         }
     }
@@ -65,6 +69,7 @@ impl Flow {
             Self::Reserved => "reserved",
             Self::Refunded => "refunded",
             Self::PaidOut => "paid out",
+            Self::Withdrawn => "withdrawn",
         }
     }
 

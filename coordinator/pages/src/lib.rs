@@ -30,6 +30,7 @@ mod output;
 mod pages;
 mod predictions;
 mod problem;
+mod qr_code;
 mod records;
 mod request_context;
 mod response;
@@ -44,6 +45,7 @@ mod training_form;
 mod units;
 mod verification_form;
 mod widgets;
+mod withdrawal_form;
 
 pub use host::{
     AgentError, AnswerEvent, AnswerSummary, ArrayRequest, CheckpointFit, FitMetrics, Gateway,

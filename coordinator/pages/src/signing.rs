@@ -45,7 +45,8 @@ pub(crate) async fn perform_action(
                  `matrixai open`, which works without it.",
             ));
         }
-        let draft = json!({ "payload": hex::encode(payload), "expires_ms": context.expires_ms(), "next": next });
+        let terms = actions::terms(context, context.path_param("deed"), &form);
+        let draft = json!({ "payload": hex::encode(payload), "expires_ms": context.expires_ms(), "next": next, "terms": terms });
         return Ok(HttpResponse::Ok().json(matrixai_views::sorted(draft)));
     };
     if context.path_param("deed") == actions::OPEN_ACCOUNT {
@@ -76,6 +77,14 @@ pub(crate) async fn perform_action(
     // for a new account.
     match outcomes.first().filter(|outcome| outcome.code != 0) {
         None => Ok(response::redirect(&context.request, &next)),
+        // The new key needs a pay-in first, and the account's page now shows its address.
+        Some(refused)
+            if refused.name == "account_unfunded"
+                && context.key.is_none()
+                && context.genesis.backing.is_some() =>
+        {
+            Ok(response::redirect(&context.request, "/account"))
+        }
         Some(refused) => {
             // Forget the envelope, so that the user can retry after fixing the cause. An expired
             // envelope is kept because it may have been executed before it expired.

@@ -47,6 +47,7 @@ const COMMANDS = {
   211: (of) => ({
     words: `Revoke the member “${of.text(1)}”${of.number(2) ? "" : ", and all members that it has added"}. Their keys can never be used again. Their jobs and rentals continue until you stop them.`,
   }),
+  220: (of) => ({ words: `Withdraw ${mai(of.money(1))} MAI to the address 0x${of.id(2)}. A withdrawal cannot be undone.`, cost: of.money(1) }),
 };
 
 /**

@@ -42,8 +42,12 @@ export async function make(form) {
   const files = [keyFile(seed, account), { seed: spare, name: `matrixai-recovery-${account}.key`, label: "Save my recovery file", why }];
   if (!(await saved(files, password))) return;
   await vault.keep(keys);
+  // The account may be opened later, by a form that does not know the recovery key.
+  localStorage.setItem(`recovery ${hex(cluster)}`, JSON.stringify({ [hex(keys.key)]: hex(recovery.key) }));
   // A closed network must admit the account first, and the sign-in page now shows its id.
   if (document.body.dataset.membership) return form.dataset.next;
+  // A pay-in must open the account, and the account's page now shows the address.
+  if (document.getElementById("pay-in-first")) return "/account";
   return act("/do/open-account", { recovery: hex(recovery.key), next: form.dataset.next });
 }
 

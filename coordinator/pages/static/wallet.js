@@ -47,13 +47,14 @@ export async function act(action, form, signing) {
     throw new Error("This browser no longer has your key. Reload the page and import your key file under My account.");
   }
   await membership.renew();
-  const draft = await (await post(action, new URLSearchParams(form))).json();
+  const recovery = action === "/do/open-account" && recall("recovery", {})[hex(keys.key)];
+  const draft = await (await post(action, new URLSearchParams({ ...(recovery && { recovery }), ...form }))).json();
   const { sentences, cost, harmless } = describe(unhex(draft.payload));
   const spent = recall("spent", []).filter(({ at }) => Date.now() - at < DAY_MS);
   if (spent.reduce((sum, one) => sum + BigInt(one.cost), cost) > units(limit()) && cost > 0n) {
     throw new Error(`This browser signs for at most ${limit()} MAI in 24 hours. You can change this limit under My account.`);
   }
-  const words = [...sentences, ...(cost ? [`This costs at most ${mai(cost)} MAI.`] : [])].map((sentence) => element("p", {}, sentence));
+  const words = [...sentences, draft.terms, cost && `This costs at most ${mai(cost)} MAI.`].filter(Boolean).map((sentence) => element("p", {}, sentence));
   if (!harmless && !(await ask("Sign this with your key?", words, element("button", { className: "first" }, "Sign")))) return;
   const bytes = hex(await vault.seal(keys, "commands", unhex(draft.payload), draft.expires_ms));
   const signed = { identity, bytes, words: sentences.join(" "), next: draft.next, at: Date.now(), open: true };

@@ -75,6 +75,12 @@ pub(crate) async fn fetch(
     }
 }
 
+/// Fetches one page of an account's most recent transactions, and prints no note about older ones.
+pub(super) async fn page(client: &Client, account: &[u8], limit: u32) -> Result<Vec<v1::Movement>> {
+    let request = v1::GetStatementRequest { account: account.to_vec(), before: 0, limit };
+    Ok(ask!(client, accounts_client::AccountsClient.get_statement, request)?.movements)
+}
+
 /// Returns the kind and id of the object that a transaction refers to.
 fn reference(movement: &v1::Movement) -> (&'static str, String) {
     if !movement.job.is_empty() {
@@ -212,8 +218,12 @@ fn summary(movements: &[v1::Movement]) -> String {
     let [spent, lost, earned, received, refunded] =
         [Flow::Spent, Flow::Lost, Flow::Earned, Flow::Received, Flow::Refunded].map(sum);
     let lost = if lost == "0" { String::new() } else { format!("lost {lost} MAI, ") };
+    let withdrawn = match Flow::Withdrawn.sum(movements) {
+        0 => String::new(),
+        units => format!("withdrew {} MAI, ", mai(units)),
+    };
     format!(
-        "spent {spent} MAI, {lost}earned {earned} MAI, otherwise received {received} MAI; \
+        "spent {spent} MAI, {lost}{withdrawn}earned {earned} MAI, otherwise received {received} MAI; \
          {refunded} MAI refunded"
     )
 }

@@ -1,7 +1,7 @@
 //! Account pages: the visitor's own account with its actions, and the public view of any other
 //! account.
 
-use super::{jobs, keys, machines, members, orders, sign_in, statement};
+use super::{jobs, keys, machines, members, newcomer, orders, reserve, sign_in, statement};
 use crate::{
     actions,
     components::{self, card, collapsible, heading, note, stack, stat_cards, two_columns},
@@ -28,7 +28,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     if context.exclusion.is_some() {
         return Ok(sign_in::form(context));
     }
-    let Some(account) = &context.account else { return Ok(keys::sign_up_page(context)) };
+    let Some(account) = &context.account else { return newcomer::page(context).await };
+    let chain = reserve::account_cards(context, account).await?;
     let ordered = ask!(
         context.site,
         MarketClient.list_orders,
@@ -70,6 +71,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ]),
         context.member().map(|member| members::own_card(context, member)).unwrap_or_default(),
         card("rents", "Rentals and orders", &orders::active_list(context, &ordered).await?),
+        chain.content,
         card("statement", "Statement", &statement),
         card(
             "machines",
@@ -81,7 +83,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &card("key", "My key", &keys::key_management(context, account)),
         ),
     ]);
-    Ok(Page::new(Section::Account, "My account", content))
+    Ok(Page::new(Section::Account, "My account", content).refresh_often(chain.is_pending))
 }
 
 /// Renders `/accounts/ID`, the public view of an account.
@@ -185,6 +187,11 @@ fn payment_forms(context: &RequestContext, account: &v1::Account) -> Html {
         format!("Get {} MAI of test money", money::exact(actions::faucet_draw(&context.genesis)));
     let income = match context.genesis.test_network {
         true => widgets::button(context, "draw", ("account", &account.id), (weight, &draw)),
+        false if context.genesis.backing.is_some() => components::paragraph(&html(
+            "To add funds, <a href=\"#pay-in\">pay in</a>, share a device or have someone send MAI \
+             to your account id.",
+            &[],
+        )),
         false => components::paragraph(
             &"To add funds, share a device or have someone send MAI to your account id.",
         ),

@@ -52,7 +52,11 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             (
                 "Rewards per day",
                 &mai(&economy.daily_block_rewards),
-                &format!("{} of newly issued MAI", units::percent(share.into(), 10_000)),
+                &if economy.daily_rewards.is_some() {
+                    "paid by the treasury".to_owned()
+                } else {
+                    format!("{} of newly issued MAI", units::percent(share.into(), 10_000))
+                },
             ),
             (
                 "Block interval",

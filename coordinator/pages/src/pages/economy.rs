@@ -1,7 +1,8 @@
 //! The economy page, which shows how all MAI was created and where it is now.
 
+use super::reserve;
 use crate::{
-    components::{card, definition_list, heading, stack, stat_cards, two_columns},
+    components::{card, definition_list, heading, note, stack, stat_cards, two_columns},
     html::{Html, html},
     layout::{Page, Section},
     problem::Result,
@@ -17,34 +18,42 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let policy = ask!(context.site, ClusterClient.get_policy, v1::GetPolicyRequest {})?;
     let share = |basis_points: u32| units::percent(basis_points.into(), 10_000);
     let supply = money::units(&economy.minted).saturating_sub(money::units(&economy.burned));
-    let origins = definition_list(&[
-        ("Test money", &mai(&economy.from_faucet)),
-        ("Issued by the emission schedule", &mai(&economy.emitted)),
-        (
-            "Issued by the administrators",
-            &format!("{}, of which {} were redeemed", mai(&economy.issued), mai(&economy.redeemed)),
-        ),
-        ("Emission in the next epoch", &mai(&economy.next_emission)),
-    ]);
+    let solvency = match &context.genesis.backing {
+        Some(backing) => Some(reserve::solvency(context, backing).await?),
+        None => None,
+    };
+    let origins = origins(&economy, context.genesis.backing.as_ref());
+    // A backed network has daily amounts instead of shares of an emission.
+    let daily = economy.daily_rewards.as_ref();
+    let source = |amount: Option<&String>, basis_points| match amount {
+        Some(amount) => format!("at most {} per day", mai(amount)),
+        None => format!("{} of each emission", share(basis_points)),
+    };
+    let block_source =
+        daily.map_or_else(|| source(None, economy.block_bp), |_| "paid by the treasury".to_owned());
     let budgets = definition_list(&[
         ("Treasury", &mai(&economy.treasury)),
         (
             "Block rewards",
             &html(
-                "<a href=\"/blocks\">{} per day</a>; {} of each emission",
-                &[&mai(&economy.daily_block_rewards), &share(economy.block_bp)],
+                "<a href=\"/blocks\">{} per day</a>; {}",
+                &[&mai(&economy.daily_block_rewards), &block_source],
             ),
         ),
         (
             "Work subsidies",
-            &format!("{}; {} of each emission", mai(&economy.subsidy), share(economy.subsidy_bp)),
+            &format!(
+                "{}; {}",
+                mai(&economy.subsidy),
+                source(daily.map(|of| &of.subsidy), economy.subsidy_bp)
+            ),
         ),
         (
             "Benchmarking rewards",
             &format!(
-                "{}; {} of each emission",
+                "{}; {}",
                 mai(&economy.campaigns),
-                share(economy.campaign_bp)
+                source(daily.map(|of| &of.campaigns), economy.campaign_bp)
             ),
         ),
     ]);
@@ -72,9 +81,14 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             (
                 "Dispute period",
                 &units::seconds(economy.dispute_s),
-                &"before rental earnings are paid out",
+                &if daily.is_some() {
+                    "before earnings are paid out"
+                } else {
+                    "before rental earnings are paid out"
+                },
             ),
         ]),
+        solvency.unwrap_or_default(),
         two_columns(
             &card("origins", "Sources of MAI", &origins),
             &card("budgets", "Network funds", &budgets),
@@ -82,6 +96,32 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         state_limits(&policy).unwrap_or_default(),
     ]);
     Ok(Page::new(Section::Network, "Economy", content))
+}
+
+/// Renders the ways in which MAI has been created.
+fn origins(economy: &v1::GetEconomyReply, backing: Option<&v1::Backing>) -> Html {
+    let Some(backing) = backing else {
+        return definition_list(&[
+            ("Test money", &mai(&economy.from_faucet)),
+            ("Issued by the emission schedule", &mai(&economy.emitted)),
+            (
+                "Issued by the administrators",
+                &format!(
+                    "{}, of which {} were redeemed",
+                    mai(&economy.issued),
+                    mai(&economy.redeemed)
+                ),
+            ),
+            ("Emission in the next epoch", &mai(&economy.next_emission)),
+        ]);
+    };
+    stack([
+        definition_list(&[
+            ("Paid in", &mai(&economy.paid_in)),
+            ("Withdrawn", &mai(&economy.withdrawn)),
+        ]),
+        note(&format!("Only pay-ins create MAI, one for each {}.", backing.symbol)),
+    ])
 }
 
 /// Renders the limits on the coordinators' memory and log, which an older cluster does not have.

@@ -251,6 +251,12 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
             cost,
             paragraph(&"Your balance does not cover this amount."),
             draw.unwrap_or_default(),
+            match context.genesis.backing {
+                Some(_) => {
+                    html("<p><a class=\"button\" href=\"/account#pay-in\">Pay in</a></p>", &[])
+                }
+                None => Html::default(),
+            },
         ]));
     }
     let hidden = [

@@ -126,9 +126,14 @@ pub(super) fn lines<'a>(
             by_id.get(&movement.agreement).or_else(|| by_id.get(&movement.order)).copied();
         let subject = match (movement.cause.as_str(), agreement) {
             ("pool_fee", _) => Subject::PoolFees,
-            ("royalty", _) if !movement.job.is_empty() && Flow::of(movement) == Flow::Earned => {
+            ("royalty", _)
+                if !movement.job.is_empty()
+                    && matches!(Flow::of(movement), Flow::Earned | Flow::PaidOut) =>
+            {
                 Subject::Royalties(&movement.job)
             }
+            // The repayment of a debt names no job.
+            ("dispute_cost", _) if movement.job.is_empty() => Subject::Single(movement.sequence),
             ("bond" | "dispute_cost" | "pay_restored", _) => Subject::Disputes(&movement.job),
             _ if !movement.job.is_empty() => Subject::Job(&movement.job),
             ("stake" | "slash", _) => Subject::Deposit(&movement.machine),
@@ -272,6 +277,12 @@ async fn subject(
         (Subject::Drilling, _) => html("Rewards for benchmarks and blocks", &[]),
         (Subject::Single(_), _) => match newest.cause.as_str() {
             "faucet" => html("Test money", &[]),
+            "pay_in" => with_reference("Pay-in", &newest.memo),
+            "withdrawal" => with_reference("Withdrawal", &newest.memo),
+            "withdrawal_refund" => with_reference("Refund of a voided withdrawal", &newest.memo),
+            "withdrawal_hold" => {
+                with_reference("Hold for a withdrawal that the ledger lacks", &newest.memo)
+            }
             "transfer" => {
                 let way = if flow::changes(newest)[0] < 0 { "to" } else { "from" };
                 with_detail(
@@ -288,6 +299,11 @@ async fn subject(
             ),
         },
     })
+}
+
+/// Renders a title above the hashes and addresses that identify a movement on the chain.
+fn with_reference(title: &str, reference: &str) -> Html {
+    html("{}<div class=\"quiet id\">{}</div>", &[&title, &reference])
 }
 
 /// Describes a machine's two deposits, whose movements look alike: one for its offer, and its first
@@ -324,6 +340,7 @@ fn outcome(movements: &[&v1::Movement]) -> String {
         ("", fees, " MAI of that in fees"),
         ("you earned ", sum(Flow::Earned), " MAI"),
         ("you received ", sum(Flow::Received), " MAI"),
+        ("you withdrew ", sum(Flow::Withdrawn), " MAI"),
         ("you lost ", sum(Flow::Lost), loss),
         ("", sum(Flow::Refunded), " MAI refunded"),
         ("", held.max(0).unsigned_abs(), still),

@@ -1,0 +1,125 @@
+//! The form that withdraws money from a backed network: its validation, its command, and the statement of its fee
+//! and waiting time.
+
+use crate::{
+    form::Form,
+    problem::{PageError, Result, sentence},
+    units,
+};
+use matrixai_chain::{Address, Units};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::money;
+
+/// The name of the form's action.
+pub(crate) const ACTION: &str = "withdraw-tokens";
+
+/// A validated withdrawal.
+#[derive(Debug)]
+pub(crate) struct WithdrawalForm<'a> {
+    backing: &'a v1::Backing,
+    pub(crate) receiver: Address,
+    /// The amount that leaves the account, and the fees that it includes, in minor units.
+    pub(crate) amount: u128,
+    fees: u128,
+    parts: u64,
+}
+
+impl<'a> WithdrawalForm<'a> {
+    /// Reads the fields `amount` and `receiver`.
+    ///
+    /// # Errors
+    /// Fails if the network is not backed, if the address has no valid checksum, or if the token cannot express
+    /// the amount or the fee would consume it.
+    pub(crate) fn parse(genesis: &'a v1::Genesis, form: &Form) -> Result<Self> {
+        let backing = genesis.backing.as_ref();
+        let (backing, scale) = backing.zip(backing.and_then(Units::of)).ok_or_else(|| {
+            PageError::not_found("This network is not backed by a token, so it has no withdrawals.")
+        })?;
+        let receiver = Address::parse_checksummed(form.text("receiver"));
+        let receiver =
+            receiver.map_err(|error| PageError::bad_request(sentence(&error.to_string())))?;
+        let amount = form.amount("amount")?;
+        let tokens = scale.to_tokens(amount).ok_or_else(|| {
+            PageError::bad_request(format!(
+                "The amount must be a multiple of {} MAI, which is the token's smallest unit.",
+                money::exact(scale.minor_per_token_unit())
+            ))
+        })?;
+        let parts = tokens.div_ceil(backing.daily_cap_tokens.max(1));
+        let fees = scale.to_minor(backing.withdrawal_fee_tokens.saturating_mul(parts));
+        if amount <= fees {
+            let reason = format!("The amount must exceed the fee of {} MAI.", money::exact(fees));
+            return Err(PageError::bad_request(reason));
+        }
+        Ok(Self { backing, receiver, amount, fees, parts })
+    }
+
+    pub(crate) fn command(&self) -> Kind {
+        let (amount, receiver) = (self.amount.to_string(), self.receiver.to_vec());
+        Kind::WithdrawTokens(v1::WithdrawTokens { amount, receiver })
+    }
+
+    /// States the fee, the amount that arrives and the waiting time.
+    pub(crate) fn terms(&self) -> String {
+        let Self { backing, parts, .. } = self;
+        let arrival = format!(
+            "The fee is {} MAI, so the receiver gets {} {} on {}.",
+            money::exact(self.fees),
+            money::exact(self.amount - self.fees),
+            backing.symbol,
+            matrixai_views::chain_name(backing.chain_id),
+        );
+        let delay = units::seconds(backing.delay_s);
+        match parts {
+            1 => format!("{arrival} The payment takes at least {delay}."),
+            _ => format!(
+                "{arrival} The amount exceeds the daily cap, so it is paid in {parts} parts, one \
+                 day apart. The first one takes at least {delay}."
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// An example of EIP-55.
+    const RECEIVER: &str = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed";
+
+    fn terms(amount: &str, receiver: &str) -> std::result::Result<String, String> {
+        let backing = v1::Backing {
+            chain_id: 8_453,
+            symbol: "USDC".to_owned(),
+            decimals: 6,
+            delay_s: 7_200,
+            daily_cap_tokens: 100_000_000,
+            withdrawal_fee_tokens: 250_000,
+            ..Default::default()
+        };
+        let genesis = v1::Genesis { backing: Some(backing), ..Default::default() };
+        let form = Form::parse(&format!("amount={amount}&receiver={receiver}"));
+        WithdrawalForm::parse(&genesis, &form).map(|of| of.terms()).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn the_fee_of_each_part_and_the_delay_are_stated() {
+        assert_eq!(
+            terms("100", RECEIVER).unwrap(),
+            "The fee is 0.25 MAI, so the receiver gets 99.75 USDC on Base (chain 8453). The payment \
+             takes at least 2 h."
+        );
+        let split = terms("250", RECEIVER).unwrap();
+        assert!(split.contains("gets 249.25 USDC") && split.contains("in 3 parts"), "{split}");
+    }
+
+    #[test]
+    fn a_mistyped_address_and_an_impossible_amount_are_refused() {
+        assert!(terms("1", &RECEIVER.replace("605", "606")).unwrap_err().contains("checksum"));
+        assert!(terms("1", &RECEIVER.to_lowercase()).unwrap_err().contains("checksum"));
+        assert!(terms("1.0000001", RECEIVER).unwrap_err().contains("multiple of 0.000001 MAI"));
+        assert!(terms("0.25", RECEIVER).unwrap_err().contains("exceed the fee of 0.25 MAI"));
+        assert!(WithdrawalForm::parse(&v1::Genesis::default(), &Form::default()).is_err());
+    }
+}
