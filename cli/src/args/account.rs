@@ -63,6 +63,35 @@ pub(crate) enum AccountCommand {
         /// Account id; by default the account of --key.
         account: Option<String>,
     },
+    /// Show the address at which an account receives tokens (backed networks only).
+    ///
+    /// Send the network's token on its chain to this address, from any wallet or exchange. The
+    /// address never changes. Any other token, and tokens on any other chain, are lost. The command
+    /// creates the key file and opens its account if necessary.
+    PayIn {
+        /// Account id; by default the account of --key.
+        account: Option<String>,
+        /// Wait until the next pay-in has been credited.
+        #[arg(long)]
+        wait: bool,
+        /// Do not draw the QR code, which otherwise appears on a terminal.
+        #[arg(long)]
+        no_qr: bool,
+    },
+    /// Withdraw money as tokens to an address on the chain (backed networks only).
+    ///
+    /// The money leaves the account at once, and the reserve contract pays it after its delay. A
+    /// withdrawal cannot be cancelled. You need no ether.
+    Withdraw(WithdrawArgs),
+    /// List an account's withdrawals that have not been paid yet (backed networks only).
+    ///
+    /// `account statement` lists the earlier ones.
+    Withdrawals {
+        /// Account id; by default the account of --key.
+        account: Option<String>,
+    },
+    /// Withdraw your balance whenever it reaches a threshold (backed networks only).
+    AutoWithdraw(AutoWithdrawArgs),
     /// Transfer money to another account.
     Transfer {
         /// Id of the receiving account.
@@ -79,6 +108,20 @@ pub(crate) enum AccountCommand {
     /// Permanently destroy money from your account.
     Burn {
         /// Amount to destroy, in MAI.
+        amount: String,
+        /// Skip the confirmation prompt.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Give money from your account to one of the network's budgets.
+    ///
+    /// You cannot take the money back. The budgets pay rewards, and the administrators can grant their
+    /// money to any account.
+    Fund {
+        /// Budget that receives the money.
+        #[arg(value_parser = ["treasury", "subsidy", "campaigns"])]
+        budget: String,
+        /// Amount to give, in MAI.
         amount: String,
         /// Skip the confirmation prompt.
         #[arg(long)]
@@ -131,6 +174,48 @@ pub(crate) enum AccountCommand {
     Statement(StatementArgs),
     /// List all accounts, and check that their balances add up to the money minted.
     List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WithdrawArgs {
+    /// Amount that leaves the account, in MAI and including the fee, or `all`.
+    pub(crate) amount: String,
+    /// Address that receives the tokens, with its checksum (mixed case).
+    pub(crate) address: String,
+    /// Accept an address without a checksum, in which a typing error goes unnoticed.
+    #[arg(long)]
+    pub(crate) allow_no_checksum: bool,
+    /// Only show the fee and the waiting time, and withdraw nothing.
+    #[arg(long, visible_alias = "plan", conflicts_with = "wait")]
+    pub(crate) dry_run: bool,
+    /// Wait until the payment is final on the chain.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AutoWithdrawArgs {
+    /// Address that receives the tokens, with its checksum (mixed case).
+    #[arg(required_unless_present = "off")]
+    pub(crate) address: Option<String>,
+    /// Smallest amount that is withdrawn, in MAI. Each withdrawal costs the fee.
+    #[arg(long, value_name = "MAI", required_unless_present = "off")]
+    pub(crate) threshold: Option<String>,
+    /// Amount that stays in the account, in MAI, e.g. for deposits and your own jobs.
+    #[arg(long, value_name = "MAI", default_value = "0")]
+    pub(crate) keep: String,
+    /// Accept an address without a checksum, in which a typing error goes unnoticed.
+    #[arg(long)]
+    pub(crate) allow_no_checksum: bool,
+    /// End the automatic withdrawals.
+    #[arg(long, conflicts_with_all = ["address", "threshold", "keep"])]
+    pub(crate) off: bool,
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

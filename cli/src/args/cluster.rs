@@ -1,6 +1,9 @@
 //! Arguments of the `cluster` subcommands.
 
-use super::power::PowerPolicyArgs;
+use super::{
+    power::PowerPolicyArgs,
+    reserve::{ChainUrl, chain_url},
+};
 use clap::{Args, Subcommand};
 use matrixai_client::duration::{milliseconds, seconds, short_seconds, some_seconds};
 use std::path::PathBuf;
@@ -14,6 +17,7 @@ const NETWORK: &str = "Network and administrators";
 const PAYMENTS: &str = "Fees and deposits";
 const DRILLING: &str = "Drilling and effective power";
 const NEW_MONEY: &str = "Emission, burning and issued money";
+const BACKING: &str = "Money backed by a token";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -305,6 +309,29 @@ pub(crate) struct InitArgs {
     pub(crate) power: PowerPolicyArgs,
     #[command(flatten, next_help_heading = NEW_MONEY)]
     pub(crate) economy: EconomyArgs,
+    #[command(flatten, next_help_heading = BACKING)]
+    pub(crate) backing: BackingArgs,
+}
+
+/// Options of a backed network, whose money is a token on an EVM chain.
+#[derive(Debug, Default, Args)]
+pub(crate) struct BackingArgs {
+    /// Address of the reserve contract that `reserve deploy` has created for these coordinators.
+    /// One MAI is then one of its tokens, and there is no faucet, emission or issuer. Needs
+    /// --tolerate 1 or more.
+    #[arg(long, value_name = "CONTRACT", requires = "chain_url")]
+    pub(crate) reserve: Option<String>,
+    /// URL of a chain node that you trust, from which the contract is read and verified.
+    #[arg(long, value_name = "URL", env = "MATRIXAI_CHAIN_URL", hide_env_values = true, value_parser = chain_url)]
+    pub(crate) chain_url: Option<ChainUrl>,
+    /// Time for which a coordinator's signature of a withdrawal is valid, from 4s to 7d. After a
+    /// restore from a backup, withdrawals wait this long [default: 1h].
+    #[arg(long = "signature-lifetime", value_name = "TIME", requires = "reserve", value_parser = seconds)]
+    pub(crate) signature_lifetime_s: Option<u64>,
+    /// Highest price that `admin storage-price` may ever set, in MAI per GiB and day
+    /// [default: 0.01].
+    #[arg(long, value_name = "PRICE", requires = "reserve")]
+    pub(crate) storage_price_max: Option<String>,
 }
 
 /// Options for sources of money other than the faucet. All are disabled by default.

@@ -8,7 +8,7 @@ use super::{
     DisputeCommand as Dispute, DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job,
     MachineCommand as Machine, MarketCommand as Market, OfferCommand as Offer,
     OrderCommand as Order, PoolCommand as Pool, PortalCommand as Portal, PowerCommand as Power,
-    ProofCommand as Proof, SnapshotCommand as Snapshot, StorageCommand as Storage,
+    ProofCommand as Proof, ReserveCommand as Reserve, SnapshotCommand as Snapshot, StorageCommand as Storage,
     Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
 };
 
@@ -89,13 +89,14 @@ describe! {
         "account backup": S::Account(Account::Backup { .. }) => READS_KEY,
         "account": S::Account(
             Account::Transfer { .. } | Account::Burn { .. } | Account::Pay { .. }
-            | Account::Hold { .. } | Account::Post { .. }
+            | Account::Hold { .. } | Account::Post { .. } | Account::Fund { .. } | Account::Withdraw(_)
+            | Account::AutoWithdraw(_)
         ) => SPENDS,
         "account": S::Account(
             Account::New { .. } | Account::Rotate { .. } | Account::Recover { .. }
             | Account::Payout { .. } | Account::Show { .. } | Account::Void { .. }
             | Account::Holds { .. } | Account::Statement(_) | Account::List
-            | Account::RecoveryKey { .. }
+            | Account::RecoveryKey { .. } | Account::PayIn { .. } | Account::Withdrawals { .. }
         ) => CONNECTS,
         "faucet": S::Faucet { .. } => CONNECTS,
         "open": S::Open { .. } => SPENDS,
@@ -249,6 +250,7 @@ describe! {
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
             | Admin::Stake { .. } | Admin::StoragePrice { .. } | Admin::Tolerate { .. }
+            | Admin::Rewards(_)
             | Admin::Outage { .. } | Admin::Pardon { .. } | Admin::Retirement(_) | Admin::Budgets(_)
             | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. } | Admin::Oversight(_)
@@ -260,6 +262,17 @@ describe! {
         "usage": S::Usage(_) => CONNECTS,
         "portal people": S::Portal(Portal::People { .. }) => OFFLINE,
         "portal": S::Portal(Portal::Serve { .. } | Portal::Erase { .. } | Portal::Readmit { .. }) => CONNECTS,
+        "reserve wallet": S::Reserve(Reserve::Wallet { .. }) => OFFLINE,
+        // As with `cluster init`, no known cluster may take the place of the default.
+        "reserve deploy": S::Reserve(Reserve::Deploy(_)) => STANDALONE,
+        "reserve status": S::Reserve(Reserve::Status { contract: Some(_), .. }) => STANDALONE,
+        "reserve pause": S::Reserve(Reserve::Pause(_)) => OFFLINE,
+        "reserve approve": S::Reserve(Reserve::Approve(_)) => OFFLINE,
+        "reserve submit": S::Reserve(Reserve::Submit { .. }) => OFFLINE,
+        "reserve": S::Reserve(
+            Reserve::Send(_) | Reserve::Sweep { .. } | Reserve::Status { .. }
+            | Reserve::Reconcile { .. }
+        ) => CONNECTS,
         "certs": S::Certs(_) => OFFLINE,
         "relay": S::Relay(_) => CONNECTS,
         "drill publish": S::Drill(Drill::Publish { .. }) => SPENDS,

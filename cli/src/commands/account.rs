@@ -4,8 +4,10 @@ mod faucet;
 mod holds;
 mod keys;
 mod pay;
+mod pay_in;
 pub(crate) mod selection;
 pub(crate) mod statement;
+mod withdrawals;
 
 pub(crate) use faucet::faucet;
 
@@ -40,6 +42,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
         }
         AccountCommand::Backup { file } => keys::backup(context, &file),
         AccountCommand::Show { account } => show(context, account).await,
+        AccountCommand::PayIn { account, wait, no_qr } => {
+            pay_in::run(context, account, pay_in::Options { wait, draws_qr: !no_qr }).await
+        }
+        AccountCommand::Withdraw(args) => withdrawals::withdraw(context, args).await,
+        AccountCommand::Withdrawals { account } => withdrawals::list(context, account).await,
+        AccountCommand::AutoWithdraw(args) => withdrawals::set_automatic(context, args).await,
         AccountCommand::Transfer { to, amount, memo, open } => {
             let amount = parse_mai(&amount)?.to_string();
             let transfer = v1::Transfer {
@@ -60,6 +68,17 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
             }
             context.submit(Kind::BurnFunds(burn), "burned").await
         }
+        AccountCommand::Fund { budget, amount, yes } => {
+            let gift = v1::FundBudget { budget, amount: parse_mai(&amount)?.to_string() };
+            if confirm::should_prompt(yes) {
+                confirm::ask(&format!(
+                    "This permanently gives {} MAI of your account to the budget \"{}\".",
+                    wire_mai(&gift.amount),
+                    gift.budget
+                ))?;
+            }
+            context.submit(Kind::FundBudget(gift), "funded").await
+        }
         AccountCommand::Pay { file, open } => pay::run(context, &file, open).await,
         AccountCommand::Hold { to, amount, duration_s, memo } => {
             holds::place(context, &to, &amount, duration_s, memo).await
@@ -79,6 +98,14 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
     let command = Kind::CreateAccount(v1::CreateAccount { recovery_key });
     let id = match client.submit_one(&signer, command).await {
         // The account cannot get money by the usual means, because it does not exist.
+        Err(error)
+            if error.name() == "unfunded_budget"
+                && client.backing().await.is_ok_and(|backing| backing.is_some()) =>
+        {
+            return Err(
+                error.with_hint(". `matrixai account pay-in` opens it with a first payment")
+            );
+        }
         Err(error) if error.name() == "unfunded_budget" => {
             let id = hex::encode(client.own_account(&signer).await?);
             return Err(error.with_hint(format!(
@@ -106,7 +133,21 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
         Some(account) => account,
         None => client.account(&id).await?,
     };
-    output::show(context.format, &views::account(&account), || {
+    let (mut value, mut transfers) = (views::account(&account), String::new());
+    if let Ok(Some(backing)) = client.backing().await {
+        let (pending, open) =
+            tokio::try_join!(client.pending_pay_in(&account.id), client.withdrawals(&account.id))?;
+        value["pending_pay_in"] = pay_in::pending_value(&backing, &pending);
+        let listed = views::withdrawals(&open, &backing);
+        value["withdrawals"] = listed["withdrawals"].clone();
+        value["automatic_withdrawal"] = listed["automatic"].clone();
+        transfers = format!(
+            "\npending  {}\n{}",
+            pay_in::pending_text(&backing, &pending),
+            withdrawals::account_lines(&backing, &open)
+        );
+    }
+    output::show(context.format, &value, || {
         let or = |bytes: &[u8], none: &str| {
             if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) }
         };
@@ -122,7 +163,9 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
             or(&account.key, "none"),
             or(&account.recovery_key, "no recovery key is set"),
             or(&account.payout, "are paid to this account")
-        ) + &super::access::standing_lines(&account)
+        ) + &transfers
+            + &super::economy::debt_line(&account)
+            + &super::access::standing_lines(&account)
     });
     Ok(())
 }

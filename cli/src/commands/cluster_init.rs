@@ -1,5 +1,7 @@
 //! `cluster init`: builds the genesis and bootstraps the coordinators with it.
 
+mod backing;
+
 use super::{
     CliContext, bootstrap,
     cluster::{POLL_INTERVAL, parse_node},
@@ -24,6 +26,7 @@ const FAUCET_TOTAL: u128 = 1_000_000_000_000_000;
 
 /// Runs `cluster init`: completes the members and administrators, and bootstraps the cluster.
 pub(super) async fn run(context: &CliContext, mut args: InitArgs) -> Result<()> {
+    backing::check_options(&args)?;
     let (mut dialer, mut login) = (context.dialer.clone(), None);
     if let Some(data) = &args.data {
         let members = join_tokens::initial_members(data)?;
@@ -57,8 +60,9 @@ pub(super) async fn run(context: &CliContext, mut args: InitArgs) -> Result<()> 
 
 /// Bootstraps a cluster by sending the same genesis to every initial member.
 pub(crate) async fn init(args: &InitArgs, dialer: &Dialer) -> Result<Vec<u8>> {
-    let genesis = genesis(args)?;
+    let mut genesis = genesis(args)?;
     let keys = bootstrap::read_keys(&args.founding_keys)?;
+    genesis.backing = backing::read(args, &genesis.nodes, dialer).await?;
     bootstrap::bootstrap(&genesis.nodes, &genesis.encode_to_vec(), &keys, dialer).await
 }
 
@@ -130,6 +134,7 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
         tolerates: args.tolerate,
         voter_notice_s: args.voter_notice_s,
         stake: matrixai_client::money::parse_mai(&args.stake)?.to_string(),
+        backing: None,
     })
 }
 

@@ -27,6 +27,8 @@ use std::path::Path;
 
 /// The refusal for a new account in a cluster that demands a minimum balance.
 const UNFUNDED: &str = "account_unfunded";
+/// The refusal for a new account while there are too many accounts without money.
+const UNFUNDED_BUDGET: &str = "unfunded_budget";
 /// The refusal for a new account that the administrators of a closed network have not admitted.
 const CLOSED: &str = "network_closed";
 const FINGERPRINT_HINT: &str = "; a cluster with TLS needs `matrixai login ADDRESS#FINGERPRINT`";
@@ -290,6 +292,9 @@ async fn open_account(client: &Client, signer: &Signer) -> Result<(Vec<u8>, bool
     }
     let advice = match client.submit_one(signer, Kind::CreateAccount(v1::CreateAccount::default())).await {
         Ok(id) => return Ok((id, true, OPEN.to_owned())),
+        Err(error) if [UNFUNDED, UNFUNDED_BUDGET].contains(&error.name()) && client.backing().await?.is_some() => {
+            "This network opens an account only after a payment to it. `matrixai account pay-in` shows its address.".to_owned()
+        }
         Err(error) if error.name() == UNFUNDED => "This cluster opens an account only after a payment to it. Then run `matrixai account new`.".to_owned(),
         Err(error) if error.name() == CLOSED => {
             let has_portal = !client.status().await?.portal.is_empty();

@@ -23,6 +23,8 @@ struct Situation {
     balance: u128,
     /// The earnings of the account's machines that are still locked, in minor units of money.
     locked: u128,
+    /// Whether a token backs the network's money, so that it has no faucet.
+    is_backed: bool,
     /// The suggested subcommand and its description, for the first machine that needs attention.
     machine: Option<(String, &'static str)>,
     /// Whether no machine is available to run the user's programs now.
@@ -99,6 +101,7 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
         join: String::new(),
         balance,
         locked,
+        is_backed: client.backing().await?.is_some(),
         machine,
         lacks_machine,
         can_train,
@@ -151,9 +154,11 @@ fn advice(situation: &Situation) -> Vec<String> {
             .map(|(subcommand, effect)| format!("  matrixai {subcommand:<29} {effect}")),
     );
     if situation.balance == 0 {
-        lines.push(
-            "  matrixai faucet                        gets free money on a test network".to_owned(),
-        );
+        let line = match situation.is_backed {
+            true => "  matrixai account pay-in                shows where to send tokens",
+            false => "  matrixai faucet                        gets free money on a test network",
+        };
+        lines.push(line.to_owned());
     }
     if situation.lacks_machine && situation.machine.is_none() {
         lines.push(
@@ -197,6 +202,7 @@ mod tests {
             can_train: true,
             waiting_job: Some(("4745abcdef".to_owned(), "It is held.".to_owned())),
             locked: 5,
+            is_backed: false,
             machine: None,
         };
         let lines = advice(&stuck);
@@ -207,6 +213,8 @@ mod tests {
         {
             assert!(text.contains(word), "{word} in {text}");
         }
+        let backed = advice(&Situation { is_backed: true, ..stuck }).join("\n");
+        assert!(backed.contains("account pay-in") && !backed.contains("faucet"), "{backed}");
         let ready =
             advice(&Situation { balance: 1_500_000_000, ..Situation::default() }).join("\n");
         assert!(

@@ -5,7 +5,7 @@ use super::{
     participants::administrators,
 };
 use crate::{
-    args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
+    args::{BackingArgs, BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
     commands::{self, cluster},
 };
 use matrixai_client::{
@@ -113,6 +113,7 @@ pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) 
                     blocks: BlockPolicyArgs { block_bp: BLOCK_BP, block_epochs: 1 },
                     ..EconomyArgs::default()
                 },
+                backing: BackingArgs::default(),
             };
             crate::commands::cluster_init::init(&args, &Dialer::default()).await?;
         }

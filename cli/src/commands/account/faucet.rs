@@ -30,6 +30,9 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
         {
             return Err(error.with_detail(format!(": {limit_text}")));
         }
+        if error.name() == "no_faucet" && client.backing().await.is_ok_and(|of| of.is_some()) {
+            return Err(error.with_hint(": a token backs its money, so run `account pay-in`"));
+        }
         return Err(error);
     }
     // The payment has succeeded, so a failure to read the balance is not an error.
