@@ -5,6 +5,7 @@ mod addresses;
 mod alerts;
 mod arrays;
 mod auditing;
+mod backed;
 mod backups;
 mod batches;
 mod blocks;

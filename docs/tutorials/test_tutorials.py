@@ -114,6 +114,14 @@ def require_containers() -> None:
         pytest.skip("this machine does not allow the namespaces of a container")
 
 
+def local_chain_directory() -> Path:
+    """Returns the directory of `matrixai-local-chain`, or skips the test if it is not installed."""
+    search = f"{os.environ['PATH']}:{Path.home()}/.cache/matrixai-ci/bin"
+    if not (program := shutil.which("matrixai-local-chain", path=search)):
+        pytest.skip("matrixai-local-chain is not installed")
+    return Path(program).parent
+
+
 def start_bucket(directory: Path, cleanup: contextlib.ExitStack) -> dict[str, str]:
     """Starts an S3 server that stops when the stack is closed, and returns the variables for it."""
     if not shutil.which("weed"):
@@ -131,6 +139,8 @@ def test_a_reader_can_complete_the_tutorial(page: Path, environment: dict[str, s
     text, home = page.read_text(), Path(environment["HOME"])
     if "--image" in text:
         require_containers()
+    if "$ matrixai-local-chain" in text:
+        environment["PATH"] += f":{local_chain_directory()}"
     if HUB_MODEL in text:
         text = with_tiny_model(text, environment)
     with contextlib.ExitStack() as cleanup:

@@ -30,6 +30,7 @@ OMISSION = "..."
 VARIABLE_PARTS = [
     (r"(?<![\w.])/(?:home|tmp)/[^\s\"`,:]*", "PATH"),
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
+    (r"\b0x[0-9a-fA-F]{40,64}\b", "ID"),
     (r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", "DATE"),
     (r"\b\d+(\.\d+)? ?(ms|s|min|h)\b( \d+(s|min)\b)?", "TIME"),
     (r"\b\d+(\.\d+)? (B|KiB|MiB|GiB|[kMGT]op/s)\b", "AMOUNT"),

@@ -20,6 +20,13 @@ pub fn program(name: &str) -> Option<PathBuf> {
     found
 }
 
+/// Returns the path of the local chain, which `deploy/chain/build.sh` installs, or reports the test as skipped.
+pub fn local_chain() -> Option<PathBuf> {
+    const NAME: &str = "matrixai-local-chain";
+    let installed = env::home_dir().map(|home| home.join(".cache/matrixai-ci/bin").join(NAME));
+    installed.filter(|path| path.exists()).or_else(|| program(NAME))
+}
+
 /// Returns true, and reports the test as skipped, if containers cannot run here or one of the given
 /// programs is missing.
 pub fn lacks_containers(programs: &[&str]) -> bool {

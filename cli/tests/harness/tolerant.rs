@@ -17,6 +17,14 @@ impl Cluster {
         Self::builder().flags(&Vec::from_iter(flags.split(' '))).init(cluster, str::to_owned)
     }
 
+    /// Starts four coordinators with this configuration, which the caller bootstraps with `--no-measuring`.
+    pub fn four_waiting(config: &str) -> Self {
+        let mut cluster = Self { drills_on_request: true, ..Self::empty() };
+        cluster.configure(config);
+        (0..4).for_each(|_| cluster.start_coordinator(&[]));
+        cluster
+    }
+
     /// Starts a further coordinator with the cluster's configuration file.
     pub fn start_coordinator(&mut self, flags: &[&str]) {
         let directory =
