@@ -31,6 +31,7 @@ mod proof;
 mod quantity_tests;
 mod relay;
 mod rent;
+mod reserve;
 mod serve;
 pub(crate) mod shape;
 mod share;
@@ -46,8 +47,9 @@ mod trust;
 mod usage;
 
 pub(crate) use access::{AccessCommand, Expiry, KeySourceArgs, TermsArgs};
-pub(crate) use account::{AccountCommand, StatementArgs};
+pub(crate) use account::{AccountCommand, AutoWithdrawArgs, StatementArgs, WithdrawArgs};
 pub(crate) use admin::{
+    RewardsArgs,
     AdminCommand, BudgetsArgs, LimitsArgs, MoneyActionArgs, OversightCommand, RetirementArgs,
 };
 pub(crate) use audit::{AuditArgs, AuditCommand, ReplayArgs};
@@ -55,7 +57,7 @@ pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArg
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{
-    BackupArgs, ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, ReplaceArgs,
+    BackingArgs, BackupArgs, ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, ReplaceArgs,
     RestoreArgs, STORAGE_QUOTA_DEFAULT, SnapshotCommand,
 };
 pub(crate) use context::{ContextCommand, LoginArgs};
@@ -79,6 +81,10 @@ pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
 pub(crate) use relay::RelayArgs;
 pub(crate) use rent::RentArgs;
+pub(crate) use reserve::{
+    ApproveArgs, ChainUrl, DeployArgs, GuardianAction, PauseArgs, PayerArgs, ReserveCommand,
+    SendArgs,
+};
 pub(crate) use serve::{ServeArgs, ServedModelArgs};
 pub(crate) use share::ShareArgs;
 pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
@@ -251,6 +257,9 @@ pub(crate) enum Subcommands {
     /// Run an organisation's service for single sign-on and notifications.
     #[command(subcommand)]
     Portal(PortalCommand),
+    /// Operate the reserve contract of a backed network, and send its transactions.
+    #[command(subcommand)]
+    Reserve(ReserveCommand),
     /// Get free test money (test networks only).
     Faucet {
         /// Amount to request, in MAI (the network's currency).

@@ -63,6 +63,7 @@ mod records;
 mod recovery;
 pub(crate) mod relay;
 pub(crate) mod rent;
+pub(crate) mod reserve;
 pub(crate) mod retry;
 mod revoke;
 mod run_options;

@@ -250,6 +250,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Usage(args) => commands::usage::run(&context, args).await,
         Subcommands::Notify(subcommand) => commands::notify::run(&context, subcommand).await,
         Subcommands::Portal(subcommand) => commands::portal::run(&context, subcommand).await,
+        Subcommands::Reserve(subcommand) => commands::reserve::run(&context, subcommand).await,
         Subcommands::Faucet { amount } => commands::account::faucet(&context, &amount).await,
         Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
         Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,

@@ -1,0 +1,172 @@
+//! The procedures of the runbook for the operators and the guardians of a backed network.
+
+use super::{
+    empty_wallet, failure, mai,
+    network::{Backed, text},
+};
+use crate::harness::{Process, until};
+use serde_json::{Value, json};
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+const ANN: &str = "ann.key";
+const OPERATOR: &str = "operator.key";
+
+/// Returns the options of a subcommand that sends a transaction.
+fn paid(backed: &Backed) -> String {
+    format!("--chain-url {} --wallet deployer.wallet", backed.chain.url)
+}
+
+fn ledger(backed: &Backed) -> Value {
+    backed.run(OPERATOR, "reserve status")
+}
+
+/// Reads the contract without the cluster.
+fn contract(backed: &Backed) -> Value {
+    let line =
+        format!("reserve status --chain-url {} --contract {}", backed.chain.url, backed.contract);
+    backed.run(OPERATOR, &line)["chain"].take()
+}
+
+/// Approves an action with the guardian's key, submits it, and returns the approval's file.
+fn guardian_decides(backed: &Backed, action: &str) -> String {
+    let state = contract(backed);
+    let (chain_id, nonce) = (&state["chain_id"], &state["guardian_nonce"]);
+    let (address, file) = (&backed.contract, format!("approval-{nonce}.json"));
+    let line = format!(
+        "reserve approve {action} --guardian guardian.wallet --contract {address} \
+         --chain-id {chain_id} --nonce {nonce} --out {file}"
+    );
+    backed.run(OPERATOR, &line);
+    backed.run(OPERATOR, &format!("reserve submit {file} {}", paid(backed)));
+    file
+}
+
+/// Pays in without a transaction sender.
+fn ann_sweeps_her_own_pay_in(backed: &Backed) {
+    let address = text(&backed.run(ANN, "account pay-in")["address"]);
+    let sweep = format!("reserve sweep {}", paid(backed));
+    assert_eq!(failure(backed, ANN, &sweep)["error"]["code"], "nothing_to_sweep");
+    backed.chain.transfer(&address, "100.1");
+    let penniless = sweep.replace("deployer.wallet", "guardian.wallet");
+    assert_eq!(failure(backed, ANN, &penniless)["error"]["code"], "no_ether");
+    assert_eq!(backed.run(ANN, &sweep)["amount"], "100");
+    until("the sweep is credited", || backed.balance(ANN) == mai("100"));
+}
+
+fn a_request_is_stopped_while_the_cluster_is_down(backed: &mut Backed, receiver: &str) {
+    backed.run(ANN, &format!("account withdraw 30 {receiver}"));
+    until("the withdrawal is requested", || contract(backed)["requests"][0]["amount"] == "30");
+    backed.cluster.coordinators.iter_mut().for_each(Process::kill);
+
+    let pause = format!("reserve pause --data coordinator-1/data {}", paid(backed));
+    assert_eq!(backed.run(OPERATOR, &pause)["result"], "paused");
+    assert_eq!(backed.run(OPERATOR, &pause)["result"], "already_paused");
+    let id = text(&contract(backed)["requests"][0]["id"]);
+    let used = guardian_decides(backed, &format!("cancel {id}"));
+    let again = failure(backed, OPERATOR, &format!("reserve submit {used} {}", paid(backed)));
+    assert_eq!(again["error"]["code"], "bad_approval");
+    assert_eq!(contract(backed)["requests"], json!([]));
+
+    backed.cluster.coordinators.iter_mut().for_each(Process::restart);
+    until("the cancelled withdrawal is refunded", || {
+        let shown = backed.cluster.attempt(&["account", "show", "--key", ANN]);
+        shown.is_ok_and(|account| account["balance"] == "100")
+    });
+    assert_eq!(ledger(backed)["halts"], json!(["paused"]));
+    guardian_decides(backed, "resume");
+    until("the pause has ended", || ledger(backed)["halts"] == json!([]));
+}
+
+fn the_signers_follow_a_replacement(backed: &mut Backed) {
+    let old = ledger(backed)["reporters"][3]["signer"].clone();
+    let first = backed.cluster.addresses().remove(0);
+    backed.cluster.start_coordinator(&["--join", &first]);
+    let new = &backed.cluster.coordinators[4];
+    let node = format!("{}@{}@{}", new.text("node_key"), new.text("grpc"), new.text("web"));
+    backed.cluster.decide(&["cluster", "replace", "4", &node]);
+    let lacks_old =
+        |signers: &Value| signers["addresses"].as_array().is_some_and(|all| !all.contains(&old));
+    until("the last proposal is finalised", || lacks_old(&ledger(backed)["proposed_signers"]));
+    backed.cluster.coordinators.remove(3);
+
+    // The coordinators propose the same signers again, because their members are unchanged.
+    guardian_decides(backed, "cancel-signers");
+    until("the change is proposed again", || lacks_old(&contract(backed)["proposed_signers"]));
+    assert!(!lacks_old(&contract(backed)["signers"]));
+    backed.chain.control("advance 600");
+    until("the signers have changed", || lacks_old(&ledger(backed)["signers"]));
+}
+
+#[test]
+fn operators_pause_cancel_resume_and_change_the_signers() {
+    // The delay passes only when the test advances the chain's clock.
+    let Some(mut backed) = Backed::start(&["--delay", "10m"], &[]) else { return };
+    let receiver = empty_wallet(&backed, "ann.wallet");
+    let mode = fs::metadata(backed.cluster.home.path().join("ann.wallet")).unwrap().permissions();
+    assert_eq!((mode.mode() & 0o777, &empty_wallet(&backed, "ann.wallet")), (0o600, &receiver));
+    ann_sweeps_her_own_pay_in(&backed);
+    backed.start_sender();
+    a_request_is_stopped_while_the_cluster_is_down(&mut backed, &receiver);
+    the_signers_follow_a_replacement(&mut backed);
+
+    let pause = format!("reserve pause --data coordinator-4/data {}", paid(&backed));
+    assert_eq!(failure(&backed, OPERATOR, &pause)["error"]["code"], "not_signer");
+    // Without the first coordinator, a payment needs the signature of the new one.
+    let first = text(&ledger(&backed)["reporters"][0]["signer"]);
+    guardian_decides(&backed, &format!("remove-signer {first}"));
+    backed.run(ANN, &format!("account withdraw 10 {receiver}"));
+    until("the withdrawal is requested", || contract(&backed)["requests"][0]["amount"] == "10");
+    backed.chain.control("advance 600");
+    until("the withdrawal is paid", || backed.chain.balance(&receiver) == mai("9.8"));
+    backed.assert_solvent();
+}
+
+#[test]
+fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
+    let Some(mut backed) = Backed::start(&[], &["--signature-lifetime", "12s"]) else { return };
+    let receiver = empty_wallet(&backed, "ann.wallet");
+    backed.start_sender();
+    backed.pay_in(ANN, "100.1");
+    let bob = text(&backed.run("bob.key", "account new")["account"]);
+    backed.run(OPERATOR, "cluster backup monday --data coordinator-1/data");
+
+    // The restored ledger will lack the transfer, so Bob has no money for his withdrawal there.
+    backed.run(ANN, &format!("account transfer {bob} 30"));
+    backed.run("bob.key", &format!("account withdraw 30 {receiver}"));
+    backed.run(ANN, &format!("account withdraw 20 {receiver}"));
+    until("both withdrawals are paid", || backed.chain.balance(&receiver) == mai("49.6"));
+    let home = backed.cluster.home.path().to_owned();
+    for number in 1..=4 {
+        let key = home.join(format!("coordinator-{number}/data/node.key"));
+        fs::copy(key, home.join(format!("{number}.key"))).unwrap();
+    }
+    backed.cluster.coordinators.iter_mut().for_each(Process::lose_disk);
+    for number in 1..=4 {
+        let options = format!("--member {number}.key --data coordinator-{number}/data");
+        backed.run(OPERATOR, &format!("cluster restore monday --lose-later-entries {options}"));
+    }
+    backed.chain.control("finality stop");
+    backed.cluster.coordinators.iter_mut().for_each(Process::restart);
+    assert_eq!(failure(&backed, OPERATOR, "reserve reconcile")["error"]["code"], "restoring");
+    backed.chain.control("finality resume");
+
+    let proposed = backed.run(OPERATOR, "reserve reconcile --wait");
+    assert_eq!((&proposed["result"], &proposed["gap"]), (&json!("open"), &json!("30")));
+    assert_eq!(proposed["unexplained"].as_array().unwrap().len(), 2);
+    assert_eq!(backed.run(OPERATOR, "reserve reconcile")["proposal"], proposed["proposal"]);
+    backed.run("second.key", &format!("admin approve {}", text(&proposed["proposal"])));
+    let short = failure(&backed, OPERATOR, "reserve reconcile");
+    assert_eq!(
+        (&short["error"]["code"], &short["gap"]),
+        (&json!("reserve_shortfall"), &json!("30"))
+    );
+    let withdraw = format!("account withdraw 80 {receiver}");
+    assert_eq!(failure(&backed, ANN, &withdraw)["error"]["code"], "reserve_halted");
+
+    backed.chain.transfer(&backed.contract, "30");
+    until("the gap is funded", || ledger(&backed)["halts"] == json!([]));
+    assert_eq!(backed.run(OPERATOR, "reserve reconcile")["gap"], "0");
+    backed.run(ANN, &format!("{withdraw} --wait"));
+    let balances = [&receiver, &backed.contract].map(|address| backed.chain.balance(address));
+    assert_eq!((balances, backed.balance(ANN)), ([mai("129.4"), 0], 0));
+}
