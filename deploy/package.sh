@@ -33,7 +33,7 @@ lay_out() {
     "$program" completion fish > "$to$prefix/share/fish/vendor_completions.d/matrixai.fish"
     "$program" completion zsh > "$to$prefix/share/$zsh/_matrixai"
     mkdir -p "$to$prefix/lib/systemd/system" "$to$settings"
-    for file in coordinator.toml worker.toml gateway.env portal.env portal.toml; do
+    for file in coordinator.toml worker.toml gateway.env portal.env portal.toml sender.env; do
         name=${file%.*}
         sed "s|/usr/bin/|$prefix/bin/|; s|/etc/matrixai/|$settings/|" "$home/package/matrixai-$name.service" \
             > "$to$prefix/lib/systemd/system/matrixai-$name.service"

@@ -23,7 +23,7 @@ export root
 unshare --mount --net --pid --fork bash -euc 'ip link set lo up; mount --bind "$root" "$root"; exec chroot "$root" bash -euc "
     mount -t proc proc /proc
     dpkg --install --force-confnew /root/matrixai.deb
-    systemd-analyze verify --man=no /usr/lib/systemd/system/matrixai-{coordinator,worker,gateway,portal}.service
+    systemd-analyze verify --man=no /usr/lib/systemd/system/matrixai-{coordinator,worker,gateway,portal,sender}.service
     matrixai up --exit"'
 
 echo "== the services"

@@ -69,6 +69,12 @@ systemctl enable --now matrixai-portal
 is_healthy() { busybox wget -qO- http://127.0.0.1:7660/health | grep -qx ok; }
 until_it_holds is_healthy
 
+echo "The transaction sender creates its wallet, reaches the cluster, and refuses a network that is not backed."
+systemctl start matrixai-sender
+test "$(stat --format %a /var/lib/matrixai/sender/sender.wallet)" = 600
+until_it_holds journalctl --quiet -u matrixai-sender --grep 'no token backs'
+systemctl stop matrixai-sender
+
 echo "All services restart after kill -9, and stop on request."
 systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker matrixai-gateway matrixai-portal
 until_it_holds matrixai cluster status
