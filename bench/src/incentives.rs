@@ -4,9 +4,11 @@
 //! The baseline is what the same machines would have earned honestly in the very same elections, so
 //! chance cancels out.
 
+pub mod beacon;
 pub mod catalog;
 pub mod cost;
 pub mod disputes;
+pub mod economy;
 pub mod inference;
 mod network;
 mod ordering;

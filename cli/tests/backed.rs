@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod chain;
+mod economy;
 mod network;
 mod operating;
 
@@ -140,6 +141,7 @@ fn tokens_pay_for_a_fine_tune_and_its_provider_withdraws_them() {
 
     a_reorganised_pay_in_is_never_credited(&backed);
     a_blocked_receiver_costs_only_the_fee(&backed);
+    economy::rewards_are_funded_and_set_explicitly(&backed);
     let automatic = a_balance_is_withdrawn_automatically(&backed);
 
     let remaining = mai("99.9") + mai("1.9") - withdrawn - mai(WITHDRAWAL_FEE) - automatic;

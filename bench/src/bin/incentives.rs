@@ -11,14 +11,22 @@
 //! `incentives disputes [--count 10000] [--json]` plays the strategies that abuse disputes instead. Its
 //! exit status is 1 if the honest machine loses money, if a party gains any, or if a job never ends.
 //! `incentives disputes --replay SEED` prints the events of one of its jobs.
+//!
+//! `incentives economy` plays the strategies that profit from money that can be withdrawn. Its exit status
+//! is 1 if one of them gains more in a backed network than the rules allow.
+//!
+//! `incentives beacon [--jobs 1000]` plays a forger who colludes with the leader. Its exit status is 1 if the
+//! leader's choice of shares changes a verdict although the beacon has a threshold key.
 
 use clap::{Parser, Subcommand};
 use matrixai_bench::{
     incentives::{
         Strategy,
+        beacon::{BeaconSetting, Convictions},
         catalog::CatalogStrategy,
         cost,
         disputes::{self, DisputeIncentives, Tally},
+        economy::{EconomyGain, EconomyStrategy},
         inference::InferenceStrategy,
         pools::PoolStrategy,
         steps::{NAMED_WITHIN_STEPS, StepIncentives},
@@ -60,6 +68,14 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Measure how often a forger is caught who colludes with the leader.
+    Beacon {
+        /// Number of inference jobs to simulate for each kind of beacon.
+        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+        jobs: u32,
+    },
+    /// Measure what a party can take out of a backed network, and out of an ordinary one.
+    Economy,
     /// Measure what buyers with extra accounts and colluding providers gain from disputes.
     Disputes {
         /// Number of disputes in which an honest provider must face a buyer's accounts.
@@ -152,6 +168,47 @@ fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool)
     (value, results.is_bounded() && buyers.disputes >= count)
 }
 
+/// Plays and prints a forger who colludes with the leader. Returns the results as JSON, and whether
+/// the leader's choice made no difference wherever the beacon had a threshold key.
+fn report_beacon(jobs: u32) -> (serde_json::Value, bool) {
+    let (mut rows, mut good) = (serde_json::Map::new(), true);
+    report::note("beacon                     values  caught: honest leader  colluding leader");
+    for setting in BeaconSetting::ALL {
+        let (name, convictions) = (format!("{setting:?}"), setting.play(jobs));
+        let Convictions { honest_leader, colluding_leader, choices_max } = convictions;
+        let [honest, colluding] =
+            [honest_leader, colluding_leader].map(|count| f64::from(count) / f64::from(jobs));
+        report::note(&format!(
+            "{name:26} {choices_max:6} {:20.1} % {:15.1} %",
+            100.0 * honest,
+            100.0 * colluding
+        ));
+        good &= setting.is_bounded(&convictions);
+        rows.insert(
+            name,
+            json!({ "values": choices_max, "honest": honest, "colluding": colluding }),
+        );
+    }
+    (json!({ "jobs": jobs, "caught": rows }), good)
+}
+
+/// Plays and prints the strategies that profit from withdrawals. Returns their gains in minor units as
+/// JSON, and whether all of them are within the limits of a backed network.
+fn report_economy() -> (serde_json::Value, bool) {
+    let [ordinary, backed] = [false, true].map(EconomyStrategy::play_all);
+    let (mut rows, mut good) = (serde_json::Map::new(), true);
+    report::note("gain in minor units             ordinary        backed       allowed");
+    for ((strategy, ordinary), backed) in EconomyStrategy::ALL.iter().zip(ordinary).zip(backed) {
+        let (name, ordinary) = (format!("{strategy:?}"), ordinary.gain);
+        let EconomyGain { gain, allowed } = backed;
+        report::note(&format!("{name:26} {ordinary:13} {gain:13} {allowed:13}"));
+        good &= gain <= allowed;
+        let [ordinary, backed, allowed] = [ordinary, gain, allowed].map(|of| of.to_string());
+        rows.insert(name, json!({ "ordinary": ordinary, "backed": backed, "allowed": allowed }));
+    }
+    (json!({ "gains": rows }), good)
+}
+
 /// Plays and prints the strategies for inference jobs. Returns their results as JSON, and whether
 /// all of them are within the protocol's guarantees.
 fn report_inference(batches: u32) -> (Vec<serde_json::Value>, bool) {
@@ -208,6 +265,7 @@ fn report_steps(steps: &StepIncentives) -> serde_json::Value {
 fn main() -> ExitCode {
     let Args { command, blocks, machines, accounts, epochs, jobs, batches } = Args::parse();
     match command {
+        Some(Command::Beacon { jobs }) => return report::finish(Ok(report_beacon(jobs))),
         Some(Command::Disputes { replay: Some(seed), .. }) => {
             disputes::replay(seed.into()).iter().for_each(|line| report::note(line));
             return ExitCode::SUCCESS;
@@ -215,6 +273,7 @@ fn main() -> ExitCode {
         Some(Command::Disputes { count, json, .. }) => {
             return report::finish(Ok(report_disputes(count, !json)));
         }
+        Some(Command::Economy) => return report::finish(Ok(report_economy())),
         None => {}
     }
     let (machines, mut rows, mut good) = (usize::from(machines), Vec::new(), true);

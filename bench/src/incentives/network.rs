@@ -9,14 +9,17 @@ use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
     v1::{self, admin_action, command::Kind},
 };
-use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, sha256, vrf};
+use matrixai_protocol::{
+    Hash, blocks::own_workload, ids::ENROL_DOMAIN, power::DECAY_FLOOR, sha256,
+};
 use matrixai_state::{
     Applied, State, Task,
     assignments::BlockTask,
+    beacon::BeaconVoter,
     blocks::{BlockFindings, BlockRow, BlockStage, hasher::BlockHasher},
     disputes::{DisputeRow, DisputeStage, FindingKind, Side},
     drilling::InquiryCase,
-    ids::{Key, MachineId, NodeId},
+    ids::{AccountId, Key, MachineId, NodeId},
     records::RetirementPolicy,
     rules,
 };
@@ -62,6 +65,11 @@ pub(super) fn signer(kind: &str, number: u64) -> Signer {
         .expect("every seed is a key")
 }
 
+pub(super) fn node(id: u64) -> v1::GenesisNode {
+    let (grpc, web) = (format!("node-{id}:1"), format!("node-{id}:2"));
+    v1::GenesisNode { id, key: signer("node", id).public_key().to_vec(), grpc, web }
+}
+
 pub(super) fn signed(by: &Signer, envelope: v1::Envelope) -> v1::Envelope {
     v1::Envelope { signature: by.sign_raw(&signed_bytes(&envelope)).to_vec(), ..envelope }
 }
@@ -78,10 +86,11 @@ impl Network {
     }
 
     fn create(machines: usize, block_epochs: u32, dispute_s: u64) -> Self {
-        let node = |id: u64| {
-            let (grpc, web) = (format!("node-{id}:1"), format!("node-{id}:2"));
-            v1::GenesisNode { id, key: signer("node", id).public_key().to_vec(), grpc, web }
-        };
+        Self::found(&Self::genesis(block_epochs, dispute_s), machines)
+    }
+
+    /// Returns the genesis of a test network whose whole emission rewards blocks.
+    pub(super) fn genesis(block_epochs: u32, dispute_s: u64) -> v1::Genesis {
         let emission = (REWARD / u128::from(block_epochs)).to_string();
         let economy = v1::Economy {
             emission,
@@ -91,7 +100,7 @@ impl Network {
             dispute_s,
             ..Default::default()
         };
-        let genesis = v1::Genesis {
+        v1::Genesis {
             format: 1,
             network: "incentives".to_owned(),
             test_network: true,
@@ -107,7 +116,11 @@ impl Network {
             created_ms: START_MS,
             economy: Some(economy),
             ..Default::default()
-        };
+        }
+    }
+
+    /// Creates a network with this genesis and this many online machines.
+    pub(super) fn found(genesis: &v1::Genesis, machines: usize) -> Self {
         let state = State::genesis(&genesis.encode_to_vec()).expect("this is a genesis");
         let voter = |me: u64| {
             let (cluster_id, signer_of, rules) =
@@ -129,7 +142,7 @@ impl Network {
         };
         let none = BlockFindings { log: [0; 32], root: [0; 32], secret: [0; 32] };
         let mut network = Self {
-            voters: (1..=VOTERS).map(voter).collect(),
+            voters: (1..=genesis.nodes.len() as u64).map(voter).collect(),
             scribe: BlockHasher::after(&state),
             hasty: BlockHasher::after(&state),
             hasty_secret: [0; 32],
@@ -183,16 +196,20 @@ impl Network {
             (signer("owner", number as u64).public_key(), signer("machine", number as u64));
         let inventory =
             Some(v1::Inventory { cores: 1, ram_bytes: 1 << 34, isa, ..Default::default() });
+        let cluster_id = self.state.cluster_id();
+        let consent = [ENROL_DOMAIN, cluster_id, &AccountId::of_key(cluster_id, &owner).0].concat();
         let enrolment = v1::EnrolMachine {
             machine_key: machine.public_key().to_vec(),
-            possession: vec![0; 64],
+            possession: machine.sign_raw(&consent).into(),
             inventory,
         };
         self.machines.push(machine);
         self.submit(owner, Kind::CreateAccount(v1::CreateAccount::default()));
         self.submit(owner, Kind::EnrolMachine(enrolment));
         let online = v1::MachineOnline { machine: self.id(number).0.to_vec(), round_trip_us: 1 };
-        self.submit_as_leader(Kind::MachineOnline(online));
+        for key in self.majority().take(1 + self.state.tolerates() as usize) {
+            self.submit(key, Kind::MachineOnline(online.clone()));
+        }
         number
     }
 
@@ -251,9 +268,7 @@ impl Network {
                 wrong: wrong(&case),
                 row: 0,
             };
-            (0..2).for_each(|voter| {
-                self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone()))
-            });
+            self.majority().for_each(|key| self.submit(key, Kind::ReportFinding(finding.clone())));
         }
     }
 
@@ -307,14 +322,22 @@ impl Network {
     }
 
     fn next_beat(&self, whole: bool) -> Kind {
-        let (number, r) = self.state.beacon();
-        let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
-        let share = |(node, (voter, _)): (u64, &(Signer, Core))| v1::BeatShare {
-            node,
-            proof: vrf::prove(voter.seed(), &alpha).to_vec(),
+        let share = |(node, (voter, _)): (u64, &(Signer, Core))| {
+            let proof = BeaconVoter::new(NodeId(node), *voter.seed()).prove(&self.state)?;
+            Some(v1::BeatShare { node, proof: proof.to_vec() })
         };
-        let shares = (1..=VOTERS - u64::from(!whole)).zip(&self.voters).map(share).collect();
-        Kind::Beat(v1::Beat { number: number + 1, shares })
+        let senders = (1..).zip(&self.voters).take(self.voters.len() - usize::from(!whole));
+        let shares = senders.filter_map(share).collect();
+        Kind::Beat(v1::Beat { number: self.state.beacon().0 + 1, shares })
+    }
+
+    /// Lets the voters up to this node number deal, until the beacon has a threshold key.
+    pub(super) fn generate_beacon_key(&mut self, last: u64) {
+        for (node, by) in (1..=last).map(|node| (NodeId(node), signer("node", node))) {
+            if let step @ Some(_) = BeaconVoter::new(node, *by.seed()).dealing(&self.state) {
+                self.submit(by.public_key(), Kind::UpdateBeacon(v1::UpdateBeacon { step }));
+            }
+        }
     }
 
     /// Runs the next beacon round, either with all shares or without the last one.
@@ -322,6 +345,9 @@ impl Network {
         self.now_ms += BEAT_MS;
         let wall_ms = self.now_ms;
         self.broadcast(|| Event::Tick { wall_ms });
+        if self.state.beacon_threshold().is_none() {
+            self.generate_beacon_key(self.voters.len() as u64);
+        }
         self.submit_as_leader(self.next_beat(whole));
     }
 
@@ -343,14 +369,19 @@ impl Network {
 
     /// Returns the keys of a majority of the voters.
     pub(super) fn majority(&self) -> impl Iterator<Item = Key> + use<> {
-        [1, 2].map(|node| self.voter(node).public_key()).into_iter()
+        let keys = self.state.voters().take(self.state.majority()).map(|row| row.key);
+        keys.collect::<Vec<_>>().into_iter()
     }
 
-    /// Executes an action of the only administrator.
+    /// Proposes an action, which a second administrator approves if the network needs that.
     pub(super) fn administer(&mut self, action: admin_action::Kind) {
         let action = Some(v1::AdminAction { kind: Some(action) });
         let proposal = v1::Propose { action, expires_ms: self.now_ms + 60_000 };
         self.submit(signer("admin", 0).public_key(), Kind::Propose(proposal));
+        let open = self.state.proposals().next().map(|row| row.id.0.into());
+        if let Some(proposal) = open {
+            self.submit(signer("admin", 1).public_key(), Kind::Approve(v1::Approve { proposal }));
+        }
     }
 
     /// Applies commands in one log entry, each in an envelope of its own.

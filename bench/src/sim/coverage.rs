@@ -29,9 +29,10 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 12] = [
+const NOT_SIMULATED: [(&str, &str); 18] = [
     ("ReportStorage", "simulated coordinators have no artifact store to measure"),
     ("PardonMachine", "the checks of payments recognise a convicted machine by its suspension"),
+    ("SetRewards", "only a backed network has daily rewards, and `incentives` plays them"),
     ("GrantAccess", MEMBERS),
     ("RevokeAccess", MEMBERS),
     ("SuspendAccount", OVERSIGHT),
@@ -42,8 +43,14 @@ const NOT_SIMULATED: [(&str, &str); 12] = [
     ("DeleteData", OVERSIGHT),
     ("SetPortal", "the URL changes nothing else in the state"),
     ("ReplaceNode", "simulated administrators send its addition, promotion and removal separately"),
+    ("WithdrawTokens", RESERVE),
+    ("SetAutoWithdrawal", RESERVE),
+    ("ReportChain", RESERVE),
+    ("SignReserve", RESERVE),
+    ("ReconcileReserve", RESERVE),
 ];
 
+const RESERVE: &str = "backed networks have a simulation of their own, with a model of the chain";
 const MEMBERS: &str = "simulated customers sign with their accounts' own keys";
 const OVERSIGHT: &str = "the checks of progress expect that nobody else stops a customer's work";
 

@@ -213,6 +213,9 @@ impl SimulatedUsers {
                 let amount = self.amount();
                 let burns = self.rng.one_in(5);
                 let command = match burns {
+                    true if now_ms.is_multiple_of(2) => {
+                        Kind::FundBudget(v1::FundBudget { budget: "subsidy".to_owned(), amount })
+                    }
                     true => Kind::BurnFunds(v1::BurnFunds { amount }),
                     false => Kind::FaucetDraw(v1::FaucetDraw { amount }),
                 };

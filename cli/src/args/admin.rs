@@ -103,12 +103,18 @@ pub(crate) enum AdminCommand {
     /// Enable or disable signed log blocks, or change their reward and length.
     Blocks {
         /// Share of newly emitted money that rewards block writers, in basis points, taken from the
-        /// treasury's share; 0 disables blocks.
+        /// treasury's share; 0 disables blocks. In a backed network any other value enables them, and
+        /// `admin rewards` sets their reward.
         block_bp: u32,
         /// Number of epochs per block; 0 chooses ten minutes' worth.
         #[arg(long, default_value_t = 0)]
         block_epochs: u32,
     },
+    /// Set the most that a backed network pays as rewards in a day.
+    ///
+    /// All rewards start at 0, and an omitted one stays as it is. Each is paid only as far as its budget has
+    /// money, which anybody can give with `account fund`.
+    Rewards(RewardsArgs),
     /// Upgrade to the next version of the protocol rules, once every voting coordinator supports
     /// it.
     Rules {
@@ -130,6 +136,20 @@ pub(crate) enum AdminCommand {
     },
     #[command(flatten)]
     Oversight(OversightCommand),
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true)]
+pub(crate) struct RewardsArgs {
+    /// Daily limit on subsidies, which return half of the fee to providers, from the subsidy budget.
+    #[arg(long, value_name = "MAI")]
+    pub(crate) subsidy: Option<String>,
+    /// Daily reward that machines share for drilling, from the campaigns budget.
+    #[arg(long, value_name = "MAI")]
+    pub(crate) campaigns: Option<String>,
+    /// Daily reward that machines share for blocks, from the treasury.
+    #[arg(long, value_name = "MAI")]
+    pub(crate) blocks: Option<String>,
 }
 
 // None of these subcommands can move an account's money.

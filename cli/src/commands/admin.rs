@@ -93,6 +93,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             propose(context, admin_action::Kind::SetStoragePrice(v1::SetStoragePrice { amount }))
                 .await
         }
+        AdminCommand::Rewards(args) => {
+            propose(context, admin_action::Kind::SetRewards(super::economy::rewards(&args)?)).await
+        }
         AdminCommand::Stake { amount } => {
             let amount = parse_mai(&amount)?.to_string();
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
@@ -468,7 +471,13 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         ),
         Some(Action::SetPortal(c)) if c.url.is_empty() => "remove the portal".to_owned(),
         Some(Action::SetPortal(c)) => format!("the portal is at {}", c.url),
+        Some(Action::ReconcileReserve(c)) => format!(
+            "reconcile the unexplained withdrawals up to event {}, {} the accounts that they name",
+            c.up_to_event,
+            if c.spares_accounts { "without charging" } else { "and charge" }
+        ),
         Some(Action::SetRetirement(c)) => history::describe_retirement(c),
+        Some(Action::SetRewards(c)) => super::economy::describe_rewards(c),
         Some(Action::SetBudgets(c)) => history::describe_budgets(c),
         Some(Action::SetStake(c)) => {
             format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))

@@ -2,7 +2,10 @@
 //! money.
 
 use super::{CliContext, block};
-use crate::{args::EconomyArgs, output};
+use crate::{
+    args::{EconomyArgs, RewardsArgs},
+    output,
+};
 use matrixai_client::{
     Error, Result, ask, convert, duration,
     money::{parse_mai, wire_mai},
@@ -15,10 +18,6 @@ const TOP_MACHINES: u32 = 5;
 
 /// Builds the economy section of the genesis; `None` if all options have their empty defaults.
 pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
-    let amount = |text: &Option<String>| match text {
-        Some(text) => parse_mai(text).map(|units| units.to_string()),
-        None => Ok(String::new()),
-    };
     let issuer = args.issuer.as_deref().map(|text| {
         convert::hash(text)
             .map_err(|_| Error::usage(format!("--issuer {text}: a public key has 64 hex digits")))
@@ -36,6 +35,43 @@ pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
         block_epochs: args.blocks.block_epochs,
     };
     Ok((economy != v1::Economy::default()).then_some(economy))
+}
+
+/// Converts an amount in MAI to its wire form, which is empty if the option is absent.
+fn amount(text: &Option<String>) -> Result<String> {
+    text.as_deref().map_or(Ok(String::new()), |text| parse_mai(text).map(|of| of.to_string()))
+}
+
+/// Builds the action of `admin rewards`.
+pub(super) fn rewards(args: &RewardsArgs) -> Result<v1::DailyRewards> {
+    Ok(v1::DailyRewards {
+        subsidy: amount(&args.subsidy)?,
+        campaigns: amount(&args.campaigns)?,
+        blocks: amount(&args.blocks)?,
+    })
+}
+
+/// Describes a proposal of daily rewards, without the amounts that it leaves unchanged.
+pub(super) fn describe_rewards(change: &v1::DailyRewards) -> String {
+    let v1::DailyRewards { subsidy, campaigns, blocks } = change;
+    let all = [(subsidy, "subsidies"), (campaigns, "drilling"), (blocks, "blocks")];
+    let given = all.into_iter().filter(|(amount, _)| !amount.is_empty());
+    let parts: Vec<String> =
+        given.map(|(amount, name)| format!("{} MAI for {name}", wire_mai(amount))).collect();
+    if parts.is_empty() {
+        "leave the daily rewards unchanged".to_owned()
+    } else {
+        format!("daily rewards of {}", parts.join(", "))
+    }
+}
+
+/// Returns the line with which `account show` reports a debt, or nothing if the account has none.
+pub(super) fn debt_line(account: &v1::Account) -> String {
+    if matches!(account.debt.as_str(), "" | "0") {
+        return String::new();
+    }
+    let debt = wire_mai(&account.debt);
+    format!("\ndebt     {debt} MAI for lost disputes, withheld from your machines' pay")
 }
 
 pub(super) async fn show(context: &CliContext, reference: Option<String>) -> Result<()> {
@@ -75,6 +111,9 @@ fn value(economy: &v1::GetEconomyReply) -> Value {
         "subsidy_left": wire_mai(&economy.subsidy_left), "drilled_micro_ut": economy.drilled_micro_ut,
         "block_bp": economy.block_bp, "block_ms": economy.block_ms,
         "daily_block_rewards": wire_mai(&economy.daily_block_rewards), "owed_for_blocks": wire_mai(&economy.owed_for_blocks),
+        "daily_rewards": economy.daily_rewards.as_ref().map(|daily| json!({
+            "subsidy": wire_mai(&daily.subsidy), "campaigns": wire_mai(&daily.campaigns), "blocks": wire_mai(&daily.blocks),
+        })),
         "external": economy.external.as_ref().map(|external| json!({
             "kind": external.kind, "amount": wire_mai(&external.amount), "account": hex::encode(&external.account),
             "proposal": hex::encode(&external.proposal), "index": external.index, "at_ms": external.at_ms,
@@ -118,6 +157,11 @@ fn text(economy: &v1::GetEconomyReply) -> String {
             &economy.owed_for_blocks,
             match economy.block_bp {
                 0 => "none are made".to_owned(),
+                _ if economy.daily_rewards.is_some() => format!(
+                    "at most {} a day; one every {}",
+                    wire_mai(&economy.daily_block_rewards),
+                    duration::format_exact(economy.block_ms.div_ceil(1_000))
+                ),
                 share => format!(
                     "{share} basis points of the emission, {} a day; one every {}",
                     wire_mai(&economy.daily_block_rewards),
@@ -128,23 +172,36 @@ fn text(economy: &v1::GetEconomyReply) -> String {
         row(
             "subsidy",
             &economy.subsidy,
-            format!(
-                "{} basis points of the emission; {} MAI left for this epoch",
-                economy.subsidy_bp,
-                wire_mai(&economy.subsidy_left)
-            ),
+            match &economy.daily_rewards {
+                Some(daily) => format!(
+                    "at most {} a day; {} MAI of that are left today",
+                    wire_mai(&daily.subsidy),
+                    wire_mai(&economy.subsidy_left)
+                ),
+                None => format!(
+                    "{} basis points of the emission; {} MAI left for this epoch",
+                    economy.subsidy_bp,
+                    wire_mai(&economy.subsidy_left)
+                ),
+            },
         ),
         row(
             "campaigns",
             &economy.campaigns,
-            format!("{} basis points of the emission", economy.campaign_bp),
+            match &economy.daily_rewards {
+                Some(daily) => format!("at most {} a day", wire_mai(&daily.campaigns)),
+                None => format!("{} basis points of the emission", economy.campaign_bp),
+            },
         ),
     ];
     let table = output::table(&["", "MAI", ""], &rows);
-    let table = format!(
-        "{table}\nearnings under agreements are locked for {}",
-        duration::format_exact(economy.dispute_s)
-    );
+    let locked = if economy.daily_rewards.is_some() {
+        "rent, the pay for trainings and royalties on use"
+    } else {
+        "earnings under agreements"
+    };
+    let table =
+        format!("{table}\n{locked} are locked for {}", duration::format_exact(economy.dispute_s));
     match &economy.external {
         None => table,
         Some(external) => format!(

@@ -65,6 +65,7 @@ pub(crate) fn account(state: &State, row: &AccountRow) -> v1::Account {
         recovery_key: row.recovery_key.as_deref().map(|key| key.to_vec()).unwrap_or_default(),
         payout: state.payout(row.id).map(|id| id.0.to_vec()).unwrap_or_default(),
         locked: state.locked(row.id).to_string(),
+        debt: state.debt(row.id).to_string(),
         suspended: state.is_suspended(row.id),
         key_status: String::new(),
         member: None,

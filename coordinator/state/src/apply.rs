@@ -31,7 +31,7 @@ use crate::{
     plants::{InjectedBug, is_injected},
     pools,
     records::{self, append, recall, retire},
-    roots,
+    reserve, roots,
     rows::access::OWN_KEY,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
@@ -65,6 +65,9 @@ impl State {
         state.administration.init_policy(Policy::genesis(&genesis));
         state.budgets.set_limits(Budgets::of_new_network(genesis.test_network));
         blocks::policy::set(&mut state, genesis.economy.blocks);
+        if let Some(backing) = &genesis.backing {
+            state.reserve.init(backing.first_block, backing.signers.clone());
+        }
         for (id, _) in AccountId::SYSTEM {
             state.accounts.open(AccountRow::new(id, None, AccountRole::System, genesis.created_ms));
         }
@@ -118,6 +121,7 @@ impl State {
         records::machines::sweep(self, &mut ctx);
         budgets::review_unfunded(self);
         let results = envelopes::apply_all(self, &mut ctx, &entry.envelopes);
+        reserve::automatic::run(self, &mut ctx);
         append::commit(self, ctx.now_ms);
         Applied {
             now_ms: ctx.now_ms,
@@ -288,6 +292,9 @@ impl State {
             Command::Approve(c) => admin::approve(self, ctx, account()?, &c),
             Command::WithdrawProposal(c) => admin::withdraw(self, ctx, account()?, &c),
             Command::Beat(c) => beacon::beats::beat(self, ctx, node()?, &c),
+            Command::UpdateBeacon(c) => {
+                beacon::keys::update(self, ctx, node()?, *c).map(|()| Outcome::DONE)?
+            }
             Command::MachineOnline(c) => machines::presence::online(self, ctx, node()?, &c),
             Command::MeasureNetwork(c) => {
                 node().map(|_| machines::qualities::measure_network(self, ctx, &c))?
@@ -343,6 +350,9 @@ impl State {
                 oversight::pause_machine(self, ctx, account()?, (c.machine, c.paused))?
             }
             Command::AttestMachine(c) => machines::qualities::attest(self, ctx, account()?, &c),
+            Command::FundBudget(budget, amount) => {
+                ledger::funding::fund(self, ctx, account()?, budget, amount)
+            }
             Command::BurnFunds(c) => ledger::supply::burn_own(self, ctx, account()?, &c),
             Command::SubmitArray(c) => arrays::submit::submit(self, ctx, participant()?, *c),
             Command::BlocksDone(c) => arrays::reports::chunks_done(self, ctx, machine()?, &c),
@@ -384,6 +394,7 @@ impl State {
                 access::members::grant(self, ctx, participant()?, *c)?
             }
             Command::RevokeAccess(c) => access::members::revoke(self, ctx, account()?, &c)?,
+            Command::Reserve(c) => reserve::apply(self, ctx, (account(), node()), c)?,
             Command::Recall(c) => node().and_then(|_| recall::recall(self, ctx, &c))?,
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),

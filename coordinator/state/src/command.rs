@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 pub(crate) mod arrays;
+pub(crate) mod beacon;
 pub(crate) mod blocks;
 pub(crate) mod catalog;
 pub(crate) mod disputes;
@@ -15,6 +16,7 @@ pub(crate) mod keys;
 pub(crate) mod market;
 pub(crate) mod pools;
 pub(crate) mod records;
+pub(crate) mod reserve;
 pub(crate) mod rounds;
 pub(crate) mod steps;
 pub(crate) mod storage;
@@ -26,6 +28,7 @@ pub use arrays::{
     DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint,
     ShareJob, SubmitArray,
 };
+pub use beacon::UpdateBeacon;
 pub use blocks::BlockCommand;
 pub use catalog::{CatalogCommand, RequestedListings};
 pub use disputes::DisputeCommand;
@@ -38,6 +41,7 @@ pub use market::{
 };
 pub use pools::{CreatePool, JoinPool, PoolCommand, UpdatePool};
 pub use records::{ProvenRecord, Recall};
+pub use reserve::{ReportChain, ReserveCommand, SignReserve, SignedSubject};
 pub use rounds::{RoundReduced, SegmentReplayed, TaskDone, TraceOpened};
 pub use steps::{MemberReport, StepCommand};
 pub use storage::{CommitVolume, StorageCommand};
@@ -100,6 +104,8 @@ pub enum Command {
     WithdrawProposal(WithdrawProposal),
     /// Command 30 adds the next round of the randomness beacon.
     Beat(Beat),
+    /// Command 235 maintains the key and the input of the randomness beacon.
+    UpdateBeacon(Box<UpdateBeacon>),
     /// Command 31 reports that a machine is online.
     MachineOnline(MachineOnline),
     /// Command 32 reports that a machine is offline.
@@ -137,6 +143,8 @@ pub enum Command {
     RenewAgreement(RenewAgreement),
     /// Command 65 burns the signer's funds.
     BurnFunds(BurnFunds),
+    /// Command 230 gives an amount of the signer's money to one of the network's budgets.
+    FundBudget(crate::rows::ledger::Budget, Money),
     /// Command 80 answers a challenge to provide the per-row digests behind a benchmark (drilling)
     /// result.
     ShowRows(ShowRows),
@@ -202,6 +210,8 @@ pub enum Command {
     GrantAccess(Box<GrantAccess>),
     /// Command 211 removes a member of an account.
     RevokeAccess(RevokeAccess),
+    /// Commands 220 to 223 concern the reserve contract of a backed network.
+    Reserve(ReserveCommand),
 }
 
 impl Command {
@@ -229,6 +239,7 @@ impl Command {
             Command::Approve(_) => 19,
             Command::WithdrawProposal(_) => 20,
             Command::Beat(_) => 30,
+            Command::UpdateBeacon(_) => 235,
             Command::MachineOnline(_) => 31,
             Command::MachineLost(_) => 32,
             Command::AttestRoot(_) => 33,
@@ -247,6 +258,7 @@ impl Command {
             Command::AgreementStarted(_) => 63,
             Command::RenewAgreement(_) => 64,
             Command::BurnFunds(_) => 65,
+            Command::FundBudget(..) => 230,
             Command::AttestMachine(_) => 90,
             Command::MeasureNetwork(_) => 91,
             Command::ShowRows(_) => 80,
@@ -273,6 +285,7 @@ impl Command {
             Command::Recall(_) => 200,
             Command::GrantAccess(_) => 210,
             Command::RevokeAccess(_) => 211,
+            Command::Reserve(command) => command.number(),
             Command::Pool(command) => command.number(),
             Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,

@@ -19,12 +19,14 @@
 //! | `hearings` | handles moves, findings and timers |
 //! | `standing` | tells whether a party has already lost its pay |
 //! | `funds` | reserves bonds and pays costs |
+//! | `debts` | collects the costs that a bond has not covered, in a backed network |
 //! | `verdicts` | punishes the loser and resumes the job |
 //! | `escrow` | holds what a silent machine has lost, and ends its game at the final deadline |
 //! | `stalls` | stops all clocks while the coordinators cannot store evidence |
 
 pub(crate) mod challenges;
 pub(crate) mod claims;
+pub(crate) mod debts;
 pub(crate) mod escrow;
 pub(crate) mod funds;
 pub(crate) mod hearings;

@@ -3,8 +3,10 @@
 //!
 //! A job's pay is locked until its verdict, and an agreement's until its dispute window ends
 //! (`agreements/pay.rs`). Both amounts are functions of their rows and the time, so this index only
-//! records which rows to read.
+//! records which rows to read. A backed network also locks the payments of a job for the dispute
+//! window after its verdict (`earning/locked.rs`).
 
+pub(crate) mod locked;
 pub(crate) mod tables;
 
 use crate::{
@@ -27,19 +29,20 @@ impl State {
     pub fn locked(&self, account: AccountId) -> Money {
         let first = (account, MachineId([0; 20]), Earning::Agreement(AgreementId([0; 20])));
         let last = (account, MachineId([0xff; 20]), Earning::Job(JobId([0xff; 20])));
-        let amounts =
-            self.earnings.rows.range(first..=last).map(
-                |((_, machine, earning), ())| match earning {
-                    Earning::Agreement(id) => self
-                        .agreements
-                        .get(id)
-                        .map_or(Money::ZERO, |row| row.locked_at(self.now_ms())),
-                    Earning::Job(id) => {
-                        self.jobs.get(id).map_or(Money::ZERO, |row| job_pay(row, *machine))
-                    }
-                },
-            );
-        amounts.fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
+        let sum = |sum: Money, amount: Money| sum.checked_add(amount).unwrap_or(Money::MAX);
+        let amount = |key @ &(_, machine, earning): &Key| match earning {
+            Earning::Agreement(id) => {
+                self.agreements.get(&id).map_or(Money::ZERO, |row| row.locked_at(self.now_ms()))
+            }
+            Earning::Job(id) => match self.jobs.get(&id).filter(|row| !row.state.closed()) {
+                Some(row) => job_pay(row, machine),
+                None => {
+                    let own = self.earnings.locked_in(id).iter().filter(|of| of.key(id) == *key);
+                    own.map(|payment| payment.amount).fold(Money::ZERO, sum)
+                }
+            },
+        };
+        self.earnings.rows.range(first..=last).map(|(key, ())| amount(key)).fold(Money::ZERO, sum)
     }
 }
 
@@ -97,11 +100,13 @@ pub(crate) fn job_verified(state: &mut State, job: JobId, owner: AccountId, mach
     state.earnings.rows.insert((owner, machine, Earning::Job(job)), ());
 }
 
-/// Removes a closed job from the index, because its pay has been either released or forfeited.
+/// Removes a closed job from the index, except for the payments that stay locked.
 pub(crate) fn job_closed(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
-    for key in job_keys(row) {
-        state.earnings.rows.remove(&key);
+    let locked: BTreeSet<Key> =
+        state.earnings.locked_in(job).iter().map(|of| of.key(job)).collect();
+    for key in job_keys(row).difference(&locked) {
+        state.earnings.rows.remove(key);
     }
 }
 
@@ -135,7 +140,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     let agreements = state.agreements().filter(|row| row.earns());
     let agreements = agreements.map(|row| (row.seller, row.machine, Earning::Agreement(row.id)));
     let jobs = state.jobs().filter(|row| !row.state.closed()).flat_map(job_keys);
-    let wanted: BTreeSet<Key> = agreements.chain(jobs).collect();
+    let locked = state.earnings.all_locked().map(|(job, payment)| payment.key(job));
+    let wanted: BTreeSet<Key> = agreements.chain(jobs).chain(locked).collect();
     let listed = state.earnings.rows.iter().map(|(key, ())| *key);
     ensure(listed.eq(wanted), || "the index of pending earnings is inconsistent".to_owned())
 }

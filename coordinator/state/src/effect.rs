@@ -130,11 +130,22 @@ pub enum Cause {
     DisputeCost,
     /// Pay that a machine had lost by silence was restored, because its opponent was proven wrong.
     PayRestored,
+    /// An account gave money to one of the network's budgets.
+    Funding,
+    /// Tokens were paid into the reserve contract for the account.
+    PayIn,
+    /// Money was burned, so that the reserve contract pays it out.
+    Withdrawal,
+    /// A withdrawal was refunded, because the reserve contract will never pay it.
+    WithdrawalRefund,
+    /// Money was held for a withdrawal that the chain has and the ledger lacks, or released if the change
+    /// is negative.
+    WithdrawalHold,
 }
 
 impl Cause {
     /// All reasons for which money can move.
-    const ALL: [Cause; 32] = [
+    const ALL: [Cause; 37] = [
         Cause::Faucet,
         Cause::Transfer,
         Cause::Hold,
@@ -167,6 +178,11 @@ impl Cause {
         Cause::Bond,
         Cause::DisputeCost,
         Cause::PayRestored,
+        Cause::Funding,
+        Cause::PayIn,
+        Cause::Withdrawal,
+        Cause::WithdrawalRefund,
+        Cause::WithdrawalHold,
     ];
 
     /// Returns the name of this cause of a money movement as it appears in API messages.
@@ -204,6 +220,11 @@ impl Cause {
             Cause::Bond => "bond",
             Cause::DisputeCost => "dispute_cost",
             Cause::PayRestored => "pay_restored",
+            Cause::PayIn => "pay_in",
+            Cause::Withdrawal => "withdrawal",
+            Cause::WithdrawalRefund => "withdrawal_refund",
+            Cause::WithdrawalHold => "withdrawal_hold",
+            Cause::Funding => "funding",
         }
     }
 

@@ -59,7 +59,8 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Pool(operator) => pools::commands::refresh_offers(state, ctx, operator),
             Timer::Affiliation(owner) => pools::departure::on_affiliation_due(state, owner),
             Timer::Loan(user) => arrays::lending::wake_machines(state, user),
-            Timer::KeyExpiry(_) => {}
+            Timer::KeyExpiry(_) | Timer::Reserve => {}
+            Timer::LockedPay(job) => crate::earning::locked::on_due(state, ctx, job),
             Timer::Retire(retiree, ended_ms) => {
                 let rows = retire::examine(state, ctx, retiree, ended_ms);
                 left = left.saturating_sub(u32::try_from(rows).unwrap_or(u32::MAX));

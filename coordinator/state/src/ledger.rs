@@ -9,11 +9,13 @@
 //! refunded. Holds between accounts are in `ledger/two_phase.rs`.
 
 pub(crate) mod bonds;
+pub(crate) mod funding;
 pub(crate) mod issue;
 pub(crate) mod job_holds;
 pub(crate) mod orders;
 pub(crate) mod pool_fees;
 pub(crate) mod purchases;
+pub(crate) mod reserve;
 pub(crate) mod stakes;
 pub mod supply;
 pub(crate) mod tables;

@@ -474,6 +474,39 @@ refusals! {
         enough memory for this job";
     // This refusal was added later for the issuance of money.
     RedeemCap(detail) = 214, "redeem_cap", "the total redeemed would exceed the total issued";
+    // Refusals 420–439 concern the economy of a backed network.
+    StoragePriceCap(detail) = 420, "storage_price_cap", "the price exceeds the cap in this \
+        network's genesis";
+    BlocksDisabled = 421, "blocks_disabled", "this network makes no blocks that could be rewarded; \
+        enable them first with `admin blocks 1`";
+    // Refusals 440–449 concern the key of the beacon.
+    NoBeaconKey = 440, "no_beacon_key", "no beacon round is possible until the voting coordinators \
+        have generated a key";
+    StaleBeaconUpdate = 441, "stale_beacon_update", "the beacon does not need this update, or not yet";
+    BadDealing = 442, "bad_dealing", "the dealing is malformed, or its proofs are not those of this \
+        coordinator for this key";
+    BadComplaint = 443, "bad_complaint", "the complaint does not prove that another coordinator has \
+        dealt an invalid share";
+    // Refusals 400–419 concern the reserve contract of a backed network.
+    NotBacked = 400, "not_backed", "this network's money is not backed by a token";
+    ReserveHalted(detail) = 401, "reserve_halted", "the network accepts no withdrawals at present; \
+        `reserve status` shows when they resume";
+    BadReceiver = 402, "bad_receiver", "the receiver cannot be the zero address, the token or the \
+        reserve contract; use the address of a wallet";
+    BadWithdrawal(detail) = 403, "bad_withdrawal", "this amount cannot be withdrawn";
+    TooManyWithdrawals = 404, "too_many_withdrawals", "too many parts of withdrawals are open (128 per \
+        account, or 65,536 in total); wait until some are paid";
+    NotVoter = 405, "not_voter", "only a voting coordinator may report the chain or sign for the \
+        reserve contract";
+    WrongEra = 406, "wrong_era", "the signatures name an era other than the ledger's";
+    BadSignatureExpiry = 407, "bad_signature_expiry", "a signature expires later than the genesis \
+        allows";
+    SignerChanged = 408, "signer_changed", "this coordinator has reported another signer's address \
+        before, and only a new coordinator can have a new one";
+    NothingToReconcile(detail) = 409, "nothing_to_reconcile", "no withdrawal up to this event can be \
+        reconciled";
+    SignerNeeded = 410, "signer_needed", "too few of the reserve contract's signers would remain; wait \
+        until `reserve status` lists the new coordinators as signers";
 }
 
 impl Refusal {

@@ -9,10 +9,13 @@
 //! A budget with a constant inflow therefore converges to paying out that inflow, and a budget
 //! without inflow halves in five or six epochs. Because the subsidy is only half the fee, renting
 //! one's own machine to collect it always loses money.
+//!
+//! A backed network pays the same recipients, but only the daily amounts in `rewards/daily.rs`.
 
+pub(crate) mod daily;
 pub(crate) mod tables;
 
-pub use crate::rows::time::Rewards;
+pub use crate::rows::{ledger::DailyRewards, time::Rewards};
 
 use crate::{
     accounts::keys,
@@ -57,11 +60,15 @@ pub(crate) fn promised(state: &State) -> Money {
 
 /// Adds the credit for a verified benchmark work unit to a machine's total for the current epoch.
 pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u128) {
-    // If no emission goes to campaigns, there will never be a reward to share, so nothing is
-    // recorded.
+    // Nothing is recorded if there will be no reward to share.
     let all = state.rewards.budgets.drilled_micro_ut;
     let credit = u64::try_from(micro_ut).unwrap_or(u64::MAX).min(u64::MAX.saturating_sub(all));
-    if state.genesis.economy.campaign_bp == 0 || credit == 0 {
+    let is_rewarded = if state.is_backed() {
+        !state.daily_rewards().campaigns.is_zero()
+    } else {
+        state.genesis.economy.campaign_bp > 0
+    };
+    if !is_rewarded || credit == 0 {
         return;
     }
     state.rewards.budgets.drilled_micro_ut = all.saturating_add(credit);
@@ -78,13 +85,18 @@ pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u12
 /// budgets.
 pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     purse::close(state, ctx);
-    state.rewards.budgets.subsidy_left =
-        ledger::balance(state, AccountId::SUBSIDY).part(1, PAYOUT_DIVISOR);
+    if !state.is_backed() {
+        state.rewards.budgets.subsidy_left =
+            ledger::balance(state, AccountId::SUBSIDY).part(1, PAYOUT_DIVISOR);
+    }
     let micro_ut = std::mem::take(&mut state.rewards.budgets.drilled_micro_ut);
     if micro_ut > 0 {
-        let left = ledger::balance(state, AccountId::CAMPAIGNS)
-            .saturating_sub(promised(state))
-            .part(1, PAYOUT_DIVISOR);
+        let free = ledger::balance(state, AccountId::CAMPAIGNS).saturating_sub(promised(state));
+        let left = if state.is_backed() {
+            daily::accrued(state, state.daily_rewards().campaigns).at_most(free)
+        } else {
+            free.part(1, PAYOUT_DIVISOR)
+        };
         state.rewards.epochs.insert(epoch, UnpaidRewards { left, micro_ut });
     }
 }

@@ -39,6 +39,7 @@ pub(crate) fn beat_applied(state: &mut State, ctx: &mut Context, number: u64) {
     supply::emit(state, ctx, epoch);
     rewards::epoch_closed(state, ctx, epoch);
     blocks::cutting::epoch_closed(state, ctx, epoch);
+    rewards::daily::restart_accrual(state, ctx.now_ms);
     ctx.effect(Effect::RootDue { epoch, index: ctx.index });
 }
 

@@ -37,6 +37,7 @@ use crate::{
     power::tables::Power,
     records::tables::Records,
     reliability::tables::Conducts,
+    reserve::tables::Reserve,
     rewards::tables::RewardBooks,
     roots::tables::Epochs,
     rows::access::{MemberNumber, OWN_KEY},
@@ -78,7 +79,7 @@ impl Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 221] = [
+const ORDER: [&str; 246] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -121,6 +122,12 @@ const ORDER: [&str; 221] = [
     "membership", "suspended_accounts", "drained_machines",
     "member_turns", "member_shares", "member_jobs", "loans_to_all", "derived_loans",
     "in_house", "waiting_in_house", "usage", "usage_since",
+    "locked_pay", "dispute_debts", "daily_rewards",
+    "beacon_values", "beacon_keys", "beacon_dealings", "faulty_dealers", "beacon_era", "beacon_era_reports",
+    "reserve", "reserve_addresses", "reserve_banned", "reserve_reporters", "reserve_votes",
+    "reserve_change_signatures", "reserve_pause_signatures", "withdrawals", "withdrawal_ids",
+    "account_withdrawals", "withdrawal_queue", "unexplained_withdrawals", "withdrawal_signatures",
+    "automatic_withdrawals", "automatic_due", "unadmitted_accounts",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -255,6 +262,7 @@ state! {
         budgets: BudgetTables,
         access: Access,
         accounting: Accounting,
+        reserve: Reserve,
     }
     parts {
         /// The log index, the ledger time and the global counters.

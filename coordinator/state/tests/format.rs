@@ -120,6 +120,17 @@ pub(crate) const COMMANDS: &[&str] = &[
     "recall job=j proof=example",
     "access name=ci budget=1MAI lasts=+1h sellers=bob cores=4 gpus=1 weight=2",
     "revoke_access name=ci keeps=1",
+    "withdraw_tokens amount=5MAI to=wallet",
+    "auto_withdraw to=wallet threshold=5MAI keep=1MAI",
+    "report_chain number=1,2 of=alice amount=5MAI balance=10MAI era=e1",
+    "sign_reserve id=w era=e1",
+    "sign_reserve signers=n1,n2,n3 nonce=2",
+    "sign_reserve pause=1",
+    "fund budget=subsidy amount=5MAI",
+    "beacon of=1",
+    "beacon step=complain of=2",
+    "beacon step=activate",
+    "beacon step=era era=1 nonce=2",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -155,6 +166,8 @@ const ACTIONS: &[&str] = &[
     "drain machine=m1",
     "erase jobs=j volumes=v",
     "portal url=https://portal.example.org",
+    "reconcile up_to=7 spare=1",
+    "rewards subsidy=5MAI blocks=0",
 ];
 
 #[test]

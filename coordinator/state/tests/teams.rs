@@ -19,10 +19,11 @@ const SUBMIT: &str = "submit cancel order amend cancel_order end renew array hol
 const ADMIN: &str = "access revoke_access borrow rest";
 /// The commands that no member may sign.
 const NO_MEMBER: &str = "create_account faucet transfer enrol revoke campaign commit reveal offer withdraw task_done reduced \
-    replayed opened failed propose approve take_back beat online lost attest announce hold post void reprice rotate recover \
-    payout begin burn attest_machine rows finding measure_network blocks returned part capacity room lend save fetched \
+    replayed opened failed propose approve take_back beat beacon online lost attest announce hold post void reprice rotate recover \
+    payout begin burn fund attest_machine rows finding measure_network blocks returned part capacity room lend save fetched \
     checkpoint checked aggregator_lost delivered verified rerun compared judge evidence_space create_pool update_pool join \
-    leave own ticket draw write vouch hand_over publish unlist report_storage confirm_machine recall";
+    leave own ticket draw write vouch hand_over publish unlist report_storage confirm_machine recall \
+    withdraw_tokens auto_withdraw report_chain sign_reserve";
 
 #[test]
 fn every_command_has_a_decision_for_each_role() {

@@ -3,9 +3,11 @@
 
 use matrixai_bench::incentives::{
     Strategy,
+    beacon::BeaconSetting,
     catalog::{CatalogStrategy, ROYALTY},
     cost,
     disputes::{DisputeIncentives, DisputeStrategy, Loss, Mishap, Work},
+    economy::EconomyStrategy,
     inference::InferenceStrategy,
     pools::{PRICE, PoolStrategy},
     steps::StepIncentives,
@@ -58,6 +60,16 @@ fn cheating_in_inference_gains_nothing_and_is_caught_as_predicted() {
 }
 
 #[test]
+fn a_colluding_leader_saves_a_forger_only_while_the_beacon_has_no_threshold_key() {
+    for setting in BeaconSetting::ALL {
+        let caught = setting.play(20);
+        assert!(setting.is_bounded(&caught) && caught.honest_leader > 0, "{setting:?}: {caught:?}");
+        let has_helped = caught.colluding_leader < caught.honest_leader;
+        assert_eq!(has_helped, setting == BeaconSetting::NodeKeys, "{setting:?}: {caught:?}");
+    }
+}
+
+#[test]
 fn extra_accounts_take_no_deposit_and_no_pay() {
     let results = DisputeIncentives::measure(100);
     assert!(results.is_bounded() && results.buyers.disputes >= 100, "{results:#?}");
@@ -76,6 +88,21 @@ fn extra_accounts_take_no_deposit_and_no_pay() {
     let alone = &results.by_strategy[&DisputeStrategy::ForgesAlone];
     assert_eq!(alone.convicted_forgers, Work::ALL.len() as u64, "{alone:?}");
     assert!(results.by_strategy[&DisputeStrategy::ChallengesFrivolously].disputes > 0);
+}
+
+#[test]
+fn a_backed_network_removes_the_profits_of_an_ordinary_one() {
+    use EconomyStrategy::{BaitsVerifier, FacesPoorVerifier, RentsOwnMachines, RushesEpochs};
+    let [ordinary, backed] = [false, true].map(EconomyStrategy::play_all);
+    for ((strategy, ordinary), backed) in EconomyStrategy::ALL.iter().zip(ordinary).zip(backed) {
+        let results = format!("{strategy:?}: {ordinary:?}, {backed:?}");
+        assert!(backed.gain <= backed.allowed, "{results}");
+        // A strategy must work where nothing prevents it, or its failure would prove nothing.
+        let is_new = ![FacesPoorVerifier, RentsOwnMachines].contains(strategy);
+        assert_eq!(ordinary.gain > 100 * backed.allowed, is_new, "{results}");
+        // These two must reach the payments that the limits apply to.
+        assert!(![BaitsVerifier, RushesEpochs].contains(strategy) || backed.gain > 0, "{results}");
+    }
 }
 
 #[test]

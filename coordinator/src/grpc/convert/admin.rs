@@ -154,6 +154,11 @@ fn action(action: &Action) -> Kind {
         Action::SetStoragePrice(price) => {
             Kind::SetStoragePrice(v1::SetStoragePrice { amount: price.to_string() })
         }
+        Action::SetRewards(change) => {
+            let [subsidy, campaigns, blocks] = [change.subsidy, change.campaigns, change.blocks]
+                .map(|amount| amount.map(|amount| amount.to_string()).unwrap_or_default());
+            Kind::SetRewards(v1::DailyRewards { subsidy, campaigns, blocks })
+        }
         Action::SetRetirement(policy) => Kind::SetRetirement(retirement(*policy)),
         Action::SetBudgets(limits) => Kind::SetBudgets(budgets(limits)),
         Action::SuspendAccount { account, resumes } => Kind::SuspendAccount(v1::SuspendAccount {
@@ -176,6 +181,9 @@ fn action(action: &Action) -> Kind {
             jobs: jobs.iter().map(|id| id.0.into()).collect(),
             volumes: volumes.iter().map(|id| id.0.into()).collect(),
         }),
+        &Action::ReconcileReserve { up_to_event, spares_accounts } => {
+            Kind::ReconcileReserve(v1::ReconcileReserve { up_to_event, spares_accounts })
+        }
         Action::SetPortal(url) => Kind::SetPortal(v1::SetPortal { url: url.clone() }),
         Action::PardonMachine(machine) => {
             Kind::PardonMachine(v1::PardonMachine { machine: machine.0.into() })

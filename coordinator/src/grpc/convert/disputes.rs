@@ -280,6 +280,18 @@ fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String
             .push(format!("The dispute was dropped, because {}. Nobody pays.", row.drop_reason())),
         Verdict::DefenderLost | Verdict::ChallengerLost | Verdict::BothLost | Verdict::Stored => {}
     }
+    // The winner of a verdict by silence can be convicted later, but owes no cost then.
+    let is_convicted_loser = |side: Side| {
+        verdict != Verdict::BothLost
+            && verdict.is_against(side)
+            && row.party(side).is_some_and(|of| of.is_convicted && of.machine().is_some())
+    };
+    if state.is_backed() && row.paid < row.cost && Side::BOTH.into_iter().any(is_convicted_loser) {
+        sentences.push(format!(
+            "{} MAI of the cost were not paid at the verdict. The job's owner pays none of that amount, and `account show` lists any debt of the loser.",
+            InMai(row.cost.saturating_sub(row.paid))
+        ));
+    }
     let is_defender_wrong = row.party(Side::Defender).is_some_and(|party| party.is_convicted);
     if verdict == Verdict::ChallengerLost && !is_defender_wrong {
         sentences.push(

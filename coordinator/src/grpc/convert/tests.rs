@@ -108,6 +108,7 @@ fn an_account_and_its_machine_are_converted() {
             recovery_key: Vec::new(),
             payout: Vec::new(),
             locked: "0".to_owned(),
+            debt: "0".to_owned(),
         }
     );
     let machines = |state, owner| machine_list(state, owner, (0, 0)).machines;

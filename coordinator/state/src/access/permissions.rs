@@ -4,7 +4,7 @@
 use crate::{
     command::{
         Command, catalog::CatalogCommand, disputes::DisputeCommand, encryption::KeyCommand,
-        storage::StorageCommand,
+        reserve::ReserveCommand, storage::StorageCommand,
     },
     ids::{AccountId, AgreementId, JobId, OrderId, VolumeId},
     outcome::{Detail, Refusal},
@@ -82,6 +82,8 @@ fn needed(state: &State, account: AccountId, command: &Command) -> Needed {
         | Command::PostHold(_)
         | Command::VoidHold(_)
         | Command::BurnFunds(_)
+        | Command::FundBudget(..)
+        | Command::Reserve(ReserveCommand::Withdraw { .. } | ReserveCommand::SetAutomatic(_))
         | Command::EnrolMachine(_)
         | Command::RevokeMachine(_)
         | Command::AttestMachine(_)
@@ -106,6 +108,7 @@ fn needed(state: &State, account: AccountId, command: &Command) -> Needed {
         | Command::TraceOpened(_)
         | Command::TaskFailed(_)
         | Command::Beat(_)
+        | Command::UpdateBeacon(_)
         | Command::MachineOnline(_)
         | Command::MachineLost(_)
         | Command::MeasureNetwork(_)
@@ -124,6 +127,7 @@ fn needed(state: &State, account: AccountId, command: &Command) -> Needed {
         | Command::AnswerChecked(_)
         | Command::RerunCompared(_)
         | Command::Storage(StorageCommand::Report(_))
+        | Command::Reserve(ReserveCommand::Report(_) | ReserveCommand::Sign(_))
         | Command::Recall(_) => Needed::NoAccount,
     }
 }
@@ -183,6 +187,7 @@ pub(crate) fn survives_suspension(command: &Command) -> bool {
             | Command::SampleAnswer(_)
             | Command::Dispute(_)
             | Command::RevokeAccess(_)
+            | Command::Reserve(ReserveCommand::SetAutomatic(None))
             | Command::RecoverAccount(_)
     )
 }

@@ -13,6 +13,8 @@ use crate::{
     money::InMai,
     nodes,
     outcome::{Detail, Refusal},
+    reserve::unexplained,
+    rewards::daily,
     rows::{
         accounts::{AccountRole, Limits},
         admin::{Action, Policy},
@@ -56,6 +58,8 @@ impl Action {
             | Action::DeleteData { .. }
             | Action::SetPortal(_)
             | Action::Money { .. }
+            | Action::ReconcileReserve { .. }
+            | Action::SetRewards(_)
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
         }
     }
@@ -89,7 +93,6 @@ impl Action {
             | Action::SetStake(_)
             | Action::SetPowerPolicy(_)
             | Action::SetDisputeOutage(_)
-            | Action::SetStoragePrice(_)
             | Action::SetRetirement(_)
             | Action::SetBudgets(_)
             | Action::AdmitAccounts(_)
@@ -97,6 +100,9 @@ impl Action {
             | Action::SetPortal(_)
             | Action::SetDisagreement { .. } => Ok(()),
             Action::SuspendAccount { account, .. } => oversight::check_suspension(state, *account),
+            Action::SetStoragePrice(price) => state.check_storage_price(*price),
+            Action::SetRewards(change) => daily::check(state, change),
+            Action::ReconcileReserve { up_to_event, .. } => unexplained::check(state, *up_to_event),
             Action::CancelJobs(jobs) => oversight::check_cancellation(state, jobs),
             Action::DrainMachine { machine, .. } => oversight::check_drain(state, *machine),
             Action::DeleteData { jobs, volumes } => oversight::check_deletion(state, jobs, volumes),
@@ -205,6 +211,7 @@ impl Action {
                 );
             }
             Action::SetStoragePrice(price) => state.set_storage_price(ctx, *price),
+            Action::SetRewards(change) => daily::set(state, ctx, change),
             Action::SetRetirement(policy) => {
                 state.records.set_policy(*policy);
                 let text = format!("Closed jobs stay in memory for up to {} s.", policy.after_s);
@@ -227,6 +234,9 @@ impl Action {
                 oversight::change_membership(state, |of| of.portal.clone_from(url));
                 ctx.event("policy.portal", [0; 20], format!("The portal's URL is {url:?}."));
             }
+            Action::ReconcileReserve { up_to_event, spares_accounts } => {
+                unexplained::reconcile(state, ctx, *up_to_event, *spares_accounts)
+            }
             Action::CancelJobs(jobs) => oversight::cancel_jobs(state, ctx, jobs),
             Action::DrainMachine { machine, resumes } => {
                 oversight::drain(state, ctx, *machine, *resumes)
@@ -241,11 +251,14 @@ impl Action {
             Action::SetBlocks(policy) => {
                 blocks::policy::set(state, *policy);
                 ctx.effect(Effect::Block { everybody: true });
-                ctx.event(
-                    "policy.blocks",
-                    [0; 20],
-                    format!("Blocks get {} basis points of the emission.", policy.block_bp),
-                );
+                let text = match (state.is_backed(), state.has_blocks()) {
+                    (true, true) => "Blocks are enabled.".to_owned(),
+                    (true, false) => "Blocks are disabled.".to_owned(),
+                    (false, _) => {
+                        format!("Blocks get {} basis points of the emission.", policy.block_bp)
+                    }
+                };
+                ctx.event("policy.blocks", [0; 20], text);
             }
             Action::Money { operation: deed, amount, reference } => {
                 ledger::issue::perform(state, ctx, deed, *amount, reference, proposal);

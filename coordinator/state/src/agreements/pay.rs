@@ -23,7 +23,7 @@
 use super::{change, contingent, periods};
 use crate::{
     context::Context,
-    disputes::{self, stalls},
+    disputes::{self, debts, stalls},
     earning,
     effect::Reference,
     ids::{AccountId, AgreementId, MachineId},
@@ -232,8 +232,10 @@ fn release(
         row.fees = row.fees.checked_add(fee).unwrap_or(Money::MAX);
     });
     let deposit = stakes::withheld_share(state, machine, amount);
-    orders::pay(state, ctx, parties, from, amount, deposit);
+    let debt = debts::withheld_share(state, parties.seller, amount.saturating_sub(deposit));
+    orders::pay(state, ctx, parties, from, amount, deposit.checked_add(debt).unwrap_or(amount));
     stakes::add_to_deposit(state, ctx, parties.seller, machine, deposit);
+    debts::repay(state, ctx, parties.seller, debt);
     orders::charge(state, ctx, parties, fee);
     rewards::subsidise(state, ctx, parties.seller, machine, fee, Reference::Agreement(agreement));
 }

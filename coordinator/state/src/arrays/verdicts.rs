@@ -194,7 +194,7 @@ fn outvote(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId,
 
 /// Bars a machine from a job, disregards its accusations, and has its answers computed again.
 pub(super) fn reject(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
-    state.arrays.provers.insert((job, machine), ProverStanding::Rejected);
+    let standing = state.arrays.provers.insert((job, machine), ProverStanding::Rejected);
     for number in verification::open_checks(state, job).collect::<Vec<_>>() {
         let Some(check) = state.arrays.checks.get(&(job, number)) else { continue };
         if check.prover() == machine {
@@ -204,6 +204,9 @@ pub(super) fn reject(state: &mut State, ctx: &mut Context, job: JobId, machine: 
         {
             check.dissent = None;
         }
+    }
+    if standing != Some(ProverStanding::Rejected) {
+        royalties::on_rejected(state, ctx, job, machine);
     }
     // A batch loses the answers even if it is closed, because its buyer may still fetch them. The
     // report of a serving job holds no answers, and reports whose royalties are paid are final.

@@ -4,7 +4,10 @@
 use crate::{
     economy::WHOLE_BP,
     genesis::Genesis,
+    ids::AccountId,
+    ledger,
     money::Money,
+    rewards::daily,
     rows::blocks::{BlockPolicy, BlockRow, ChainRow, Cut},
     state::State,
 };
@@ -40,8 +43,12 @@ impl State {
         self.block_epochs().saturating_mul(epoch_ms(&self.genesis))
     }
 
-    /// Returns the total block rewards per day at the current emission rate.
+    /// Returns the total block rewards per day at the current emission rate. In a backed network they
+    /// are the amount that the administrators have set.
     pub fn daily_block_rewards(&self) -> Money {
+        if self.is_backed() {
+            return if self.has_blocks() { self.daily_rewards().blocks } else { Money::ZERO };
+        }
         let each = share_of(self, self.closed_epochs().saturating_add(1)).units();
         let daily = each.saturating_mul(DAY_MS.into()).checked_div(epoch_ms(&self.genesis).into());
         daily.and_then(Money::minor).unwrap_or(Money::MAX)
@@ -73,8 +80,14 @@ fn epoch_ms(genesis: &Genesis) -> u64 {
 }
 
 /// Returns the blocks' share of an epoch's emission. It is rounded down, so it never exceeds what
-/// the treasury received.
+/// the treasury received. A backed network has the accrued reward instead, as far as the treasury has
+/// not promised its money already.
 pub(super) fn share_of(state: &State, epoch: u64) -> Money {
+    if state.is_backed() {
+        let free =
+            ledger::balance(state, AccountId::TREASURY).saturating_sub(state.owed_for_blocks());
+        return daily::accrued(state, state.daily_rewards().blocks).at_most(free);
+    }
     let block_bp = state.block_policy().block_bp;
     state.genesis.economy.emission_of(epoch).part(block_bp.into(), WHOLE_BP.into())
 }

@@ -90,7 +90,8 @@ pub(crate) fn credit_drilling(
 
 /// Credits a machine's weight with training work worth `micro_ut`, on whose pay `fee` was charged.
 /// An owner can order training from itself, so the credit is capped such that its rewards cannot
-/// exceed half the fee, which is the part that remains after a subsidy.
+/// exceed half the fee, which is the part that remains after a subsidy. That cap fails if the rewards
+/// rise later, so in a backed network, where they can rise by any amount, training earns no weight.
 pub(crate) fn credit_training(
     state: &mut State,
     ctx: &mut Context,
@@ -98,6 +99,9 @@ pub(crate) fn credit_training(
     micro_ut: u128,
     fee: Money,
 ) {
+    if state.is_backed() {
+        return;
+    }
     let rewards = state.daily_block_rewards().units().saturating_mul(2);
     let bought = u128::from(state.total_weight())
         .saturating_mul(fee.units())

@@ -2,7 +2,8 @@
 //!
 //! The command that submits a job reserves its rent and its largest possible royalties together, or
 //! is refused. The royalties are paid once no report can be added or rejected any more, for exactly
-//! the reports that remain.
+//! the reports that remain. A backed network then locks them for the dispute window, in which a rejection
+//! still refunds them.
 //!
 //! A job that serves a model cannot know its tokens in advance. It starts with an allowance of zero,
 //! which its owner raises as it goes.
@@ -11,13 +12,18 @@ use crate::{
     access::{sellers, spending},
     command::arrays::{BlocksDone, SubmitArray},
     context::Context,
+    earning::locked,
     effect::Cause,
     ids::{AccountId, JobId, ListingId, MachineId},
     ledger::job_holds,
     limits,
     money::Money,
     outcome::{Detail, Outcome, Refusal},
-    rows::catalog::{Delivery, ListingKind, ListingRow, RoyaltyRow},
+    rows::{
+        catalog::{Delivery, ListingKind, ListingRow, RoyaltyRow},
+        ledger::{LockedPayment, PaidWork},
+        verification::CheckVerdict,
+    },
     state::State,
 };
 use matrixai_proto::catalog::MeterId;
@@ -169,19 +175,49 @@ pub(crate) fn settle(state: &mut State, ctx: &mut Context, job: JobId) {
         row.units_max = units;
     }
     let fee = total(state.listings_of(job), units).and_then(|total| total.fee_paid(fee_bp));
-    let owed: Vec<_> = state.listings_of(job).map(|row| (row.owner, royalty(row, units))).collect();
-    for (seller, amount) in owed {
-        job_holds::pay_from_hold(
-            state,
-            ctx,
-            job,
-            seller,
-            amount.unwrap_or_default(),
-            Cause::Royalty,
-        );
+    let owed = state.listings_of(job).map(|row| LockedPayment {
+        owner: row.owner,
+        work: PaidWork::Royalty(row.id),
+        amount: royalty(row, units).unwrap_or_default(),
+    });
+    for payment in owed.collect::<Vec<_>>() {
+        if state.is_backed() {
+            locked::lock(state, ctx, job, payment);
+        } else {
+            job_holds::pay_from_hold(
+                state,
+                ctx,
+                job,
+                payment.owner,
+                payment.amount,
+                Cause::Royalty,
+            );
+        }
     }
     job_holds::fee_from_hold(state, ctx, job, fee.unwrap_or_default());
     job_holds::refund(state, ctx, job);
+}
+
+/// Refunds the locked royalties that a machine's rejection would have saved the buyer before the
+/// settlement. In a batch these are the royalties on the machine's tokens. A serving job has none left
+/// once any of its answers is rejected.
+pub(crate) fn on_rejected(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+    if state.earnings.locked_in(job).is_empty() {
+        return;
+    }
+    let units = if state.is_serving(job) {
+        let mut verdicts = state.answer_checks(job).filter_map(|check| check.verdict);
+        if verdicts.any(|of| of == CheckVerdict::Rejected) { state.billed_units(job) } else { 0 }
+    } else {
+        let own = state.array_reports(job, 0).filter(|(_, report)| report.machine == machine);
+        let tokens = own.filter_map(|(first, _)| state.catalog.tokens.get(&(job, first)));
+        tokens.copied().fold(0, u64::saturating_add)
+    };
+    let units = units.min(state.billed_units(job));
+    let refunds: Vec<_> = state.listings_of(job).map(|row| (row.id, royalty(row, units))).collect();
+    for (listing, amount) in refunds {
+        locked::refund_royalty(state, ctx, (job, listing), amount.unwrap_or_default());
+    }
 }
 
 /// Returns the sum of the listings' royalties, or `None` on overflow.

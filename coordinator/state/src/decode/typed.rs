@@ -29,7 +29,7 @@ use crate::{
         accounts::AccountRole,
         admin::Action,
         blocks::BlockPolicy,
-        ledger::{Budget, MonetaryOperation},
+        ledger::{Budget, DailyRewards, MonetaryOperation},
         machines::{Gpu, Inventory, Quality},
     },
 };
@@ -254,6 +254,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::ReserveTokens(c) => Command::Catalog(super::catalog::reserve_tokens(&c)?),
         Kind::GrantAccess(c) => Command::GrantAccess(Box::new(super::access::grant(c)?)),
         Kind::RevokeAccess(c) => Command::RevokeAccess(super::access::revoke(c)),
+        Kind::WithdrawTokens(c) => Command::Reserve(super::reserve::withdraw(&c)?),
+        Kind::SetAutoWithdrawal(c) => Command::Reserve(super::reserve::set_automatic(&c)?),
+        Kind::ReportChain(c) => Command::Reserve(super::reserve::report(&c)?),
+        Kind::SignReserve(c) => Command::Reserve(super::reserve::sign(&c)?),
         Kind::Recall(c) => Command::Recall(Box::new(super::records::recall(c)?)),
         Kind::CreateVolume(c) => Command::Storage(super::storage::create(c)?),
         Kind::CommitVolume(c) => Command::Storage(super::storage::commit(&c)?),
@@ -309,8 +313,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             machine: MachineId(array("machine", &c.machine)?),
             bytes_per_s: c.bytes_per_s,
         }),
+        Kind::FundBudget(c) => Command::FundBudget(budget(&c.budget)?, money("amount", &c.amount)?),
         Kind::BurnFunds(c) => Command::BurnFunds(BurnFunds { amount: money("amount", &c.amount)? }),
         Kind::Beat(c) => Command::Beat(beat(c)?),
+        Kind::UpdateBeacon(c) => Command::UpdateBeacon(Box::new(super::beacon::update(c)?)),
         Kind::MachineOnline(c) => Command::MachineOnline(MachineOnline {
             machine: MachineId(array("machine", &c.machine)?),
             round_trip_us: c.round_trip_us,
@@ -406,6 +412,11 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
             let funded_balance = money("funded_balance", &c.funded_balance)?;
             Action::SetBudgets(super::records::budgets(&c, funded_balance)?)
         }
+        Kind::SetRewards(c) => Action::SetRewards(DailyRewards {
+            subsidy: optional_money("subsidy", &c.subsidy)?,
+            campaigns: optional_money("campaigns", &c.campaigns)?,
+            blocks: optional_money("blocks", &c.blocks)?,
+        }),
         Kind::SetStoragePrice(c) => Action::SetStoragePrice(money("amount", &c.amount)?),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
         Kind::SuspendAccount(c) => Action::SuspendAccount {
@@ -420,6 +431,10 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
             resumes: c.resumes,
         },
         Kind::DeleteData(c) => super::access::delete(&c)?,
+        Kind::ReconcileReserve(c) => Action::ReconcileReserve {
+            up_to_event: c.up_to_event,
+            spares_accounts: c.spares_accounts,
+        },
         Kind::SetPortal(c) => super::access::portal(c)?,
         Kind::PardonMachine(c) => Action::PardonMachine(MachineId(array("machine", &c.machine)?)),
         Kind::SetBlocks(c) => {
@@ -428,9 +443,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::Issue(c) => deed(MonetaryOperation::Issue, &c.amount, c.reference)?,
         Kind::Redeem(c) => deed(MonetaryOperation::Redeem, &c.amount, c.reference)?,
         Kind::Grant(c) => {
-            let named = Budget::ALL.into_iter().find(|budget| budget.as_str() == c.budget);
-            let from = named
-                .ok_or_else(|| malformed("the budget must be treasury, subsidy or campaigns"))?;
+            let from = budget(&c.budget)?;
             deed(
                 MonetaryOperation::Grant { from, to: AccountId(array("to", &c.to)?) },
                 &c.amount,
@@ -451,6 +464,11 @@ fn beat(wire: v1::Beat) -> Result<Beat, Refusal> {
         number: wire.number,
         shares: wire.shares.iter().map(share).collect::<Result<_, _>>()?,
     })
+}
+
+fn budget(name: &str) -> Result<Budget, Refusal> {
+    let named = Budget::ALL.into_iter().find(|budget| budget.as_str() == name);
+    named.ok_or_else(|| malformed("the budget must be treasury, subsidy or campaigns"))
 }
 
 fn inventory(wire: v1::Inventory) -> Inventory {

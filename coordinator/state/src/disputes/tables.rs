@@ -1,9 +1,10 @@
 //! The tables of disputes.
 
 use crate::{
-    ids::{DisputeId, JobId, MachineId, NodeId},
+    ids::{AccountId, DisputeId, JobId, MachineId, NodeId},
     job_rows::RetiredRows,
     keyed::Keyed,
+    money::Money,
     part::subsystem,
     rows::disputes::{DisputeRow, EscrowRow, Subject},
     table::Table,
@@ -35,6 +36,8 @@ subsystem! {
         pub(super) full_checkpoint_stores: Table<NodeId, u64, 64> = "full_checkpoint_stores",
         /// The ledger times at which the latest stalls began and ended, in ms.
         pub(super) stalls: Table<u64, Option<u64>, 64> = "dispute_stalls",
+        /// The unpaid costs of games in a backed network, by debtor, convicted machine and creditor.
+        pub(super) debts: Table<(AccountId, MachineId, AccountId), Money, 64> = "dispute_debts",
     }
 }
 

@@ -57,6 +57,7 @@ pub(super) fn conclude(
     if let Some(stored) = state.disputes.rows.get_mut(&row.id) {
         stored.verdict = row.verdict;
     }
+    funds::stake_locked_pay(state, &mut row);
     funds::unlock_bonds(state, ctx, &row);
     let loser = Side::BOTH
         .into_iter()

@@ -40,9 +40,11 @@ impl State {
         self.disputes.outage_s()
     }
 
-    /// Returns whether a machine's worker plays in disputes.
+    /// Returns whether a machine's worker plays in disputes. In a backed network every machine has to,
+    /// because a forger could otherwise pose as an older worker, which no buyer can challenge.
     pub fn plays_disputes(&self, machine: MachineId) -> bool {
-        self.abilities(machine).contains(Abilities::DISPUTES)
+        self.is_backed()
+            || self.abilities(machine).contains(Abilities::DISPUTES)
             || self.records.retired_machine(machine).is_some_and(|row| row.plays_disputes)
     }
 

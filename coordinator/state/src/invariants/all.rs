@@ -5,7 +5,7 @@ use crate::{
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
-    pools, power, records, rewards,
+    pools, power, records, reserve, rewards,
     rows::{
         accounts::{AccountRole, KeyOwner},
         admin::ProposalRow,
@@ -42,6 +42,7 @@ impl State {
         drilling::check(self)?;
         agreements::check(self)?;
         earning::check(self)?;
+        earning::locked::check(self)?;
         pools::invariants::check(self)?;
         power::effective::check(self)?;
         stakes::check(self)?;
@@ -53,6 +54,7 @@ impl State {
         catalog::invariants::check(self)?;
         crate::storage::volumes::check(self)?;
         access::invariants::check(self)?;
+        reserve::invariants::check(self)?;
         arrays::invariants::check(self)
     }
 
@@ -111,6 +113,10 @@ impl State {
             let sum: &mut Money = held.entry(account).or_default();
             *sum = sum.checked_add(amount).ok_or("holds overflow")?;
         }
+        for (_, payment) in self.earnings.all_locked() {
+            let sum: &mut Money = held.entry(payment.owner).or_default();
+            *sum = sum.checked_add(payment.amount).ok_or("holds overflow")?;
+        }
         for stake in self.stakes() {
             let sum: &mut Money = held.entry(stake.owner).or_default();
             *sum = sum.checked_add(stake.locked).ok_or("holds overflow")?;
@@ -119,6 +125,10 @@ impl State {
             let owner = self.machine(machine).ok_or("an unknown machine has a weight")?.owner;
             let sum: &mut Money = held.entry(owner).or_default();
             *sum = sum.checked_add(row.deposit).ok_or("holds overflow")?;
+        }
+        for (account, amount) in self.reserve.holds() {
+            let sum: &mut Money = held.entry(account).or_default();
+            *sum = sum.checked_add(amount).ok_or("holds overflow")?;
         }
         for hold in self.held_transfers() {
             let sum: &mut Money = held.entry(hold.payer).or_default();

@@ -10,7 +10,7 @@ use crate::{
     money::Money,
     outcome::Refusal,
     plants::{InjectedBug, is_injected},
-    rows::ledger::HoldRow,
+    rows::ledger::{HoldRow, LockedPayment},
     state::State,
 };
 
@@ -110,29 +110,82 @@ pub(crate) fn pay_from_hold(
     amount: Money,
     cause: Cause,
 ) -> Money {
-    let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else {
+    let Some((payer, amount)) = record_payment(state, job, to, amount) else { return Money::ZERO };
+    ledger::from_hold(state, ctx, payer, to, amount, about(job, cause, None));
+    amount
+}
+
+/// Works like [`pay_from_hold`], but leaves the money on hold on the recipient's account.
+pub(crate) fn lock_from_hold(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    payment: LockedPayment,
+) -> Money {
+    let (owner, cause) = (payment.owner, payment.work.cause());
+    let Some((payer, amount)) = record_payment(state, job, owner, payment.amount) else {
         return Money::ZERO;
     };
+    ledger::change(state, ctx, payer, Change::LoseHeld(amount), about(job, cause, Some(owner)));
+    ledger::change(state, ctx, owner, Change::GainHeld(amount), about(job, cause, Some(payer)));
+    amount
+}
+
+/// Releases a locked payment to its recipient's own balance, or to that of its payout account.
+pub(crate) fn pay_locked(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    payment: LockedPayment,
+    to: AccountId,
+) {
+    let LockedPayment { owner, work, amount } = payment;
+    let details = about(job, work.cause(), state.hold(job).map(|row| row.payer));
+    if amount.is_zero() {
+        return;
+    }
+    if to == owner {
+        ledger::change(state, ctx, owner, Change::Release(amount), details);
+    } else {
+        ledger::from_hold(state, ctx, owner, to, amount, details);
+    }
+}
+
+/// Refunds a locked payment to the job's payer.
+pub(crate) fn refund_locked(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    payment: LockedPayment,
+) {
+    let payer = state.hold(job).expect("a job with locked pay does not retire").payer;
+    let details = about(job, Cause::PayReturned, None);
+    ledger::from_hold(state, ctx, payment.owner, payer, payment.amount, details);
+}
+
+/// Counts as much of a payment as an open hold covers. Returns the hold's payer and that amount, unless
+/// it is zero.
+fn record_payment(
+    state: &mut State,
+    job: JobId,
+    to: AccountId,
+    amount: Money,
+) -> Option<(AccountId, Money)> {
+    let row = state.ledger.job_holds.get_mut(&job).filter(|row| row.open)?;
     let amount = amount.at_most(row.remaining());
     if amount.is_zero() || !state.accounts.contains(&to) {
-        return Money::ZERO;
+        return None;
     }
     row.paid = row.paid.checked_add(amount).expect("paid stays within the hold");
-    let payer = row.payer;
-    ledger::from_hold(
-        state,
-        ctx,
-        payer,
-        to,
-        amount,
-        MovementDetails {
-            cause,
-            counterparty: None,
-            reference: Some(Reference::Job(job)),
-            memo: None,
-        },
-    );
-    amount
+    Some((row.payer, amount))
+}
+
+const fn about<'a>(
+    job: JobId,
+    cause: Cause,
+    counterparty: Option<AccountId>,
+) -> MovementDetails<'a> {
+    MovementDetails { cause, counterparty, reference: Some(Reference::Job(job)), memo: None }
 }
 
 /// Pays a fee from a job's hold to the treasury, which burns the share set in the genesis. Returns

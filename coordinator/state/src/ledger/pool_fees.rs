@@ -22,7 +22,8 @@ pub(crate) struct Payout {
     pub(crate) machine: MachineId,
     pub(crate) payee: AccountId,
     pub(crate) amount: Money,
-    /// The part of the amount that is withheld for the machine's deposit. The payee has the rest.
+    /// The part of the amount that is withheld for the machine's deposit and its owner's debts. The payee
+    /// has the rest.
     pub(crate) deposit: Money,
 }
 
@@ -56,7 +57,7 @@ fn collect(
     reference: Reference,
 ) {
     let Payout { machine, payee, amount, deposit } = payout;
-    // The cap matters only for the last payment from a job's exhausted hold.
+    // The cap matters only for the last payment from a job's exhausted hold, and for a debtor.
     let received = amount.saturating_sub(deposit);
     let fee = amount.fee_paid(terms.fee_bp).unwrap_or(Money::ZERO).at_most(received);
     state.pools.record_income(terms.operator, machine, PoolIncome { gross: amount, fees: fee });

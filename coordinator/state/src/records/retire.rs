@@ -160,6 +160,7 @@ fn can_change(state: &State, job: JobId) -> bool {
         || state.arrays.is_in_use(job)
         || state.is_disputable(job)
         || royalties::are_reserved(state, job)
+        || !state.earnings.locked_in(job).is_empty()
         || state.records.rentals_of(job).any(|of| !is_settled(state, of) || can_rent(of))
 }
 

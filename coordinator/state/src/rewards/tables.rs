@@ -3,7 +3,10 @@
 use crate::{
     ids::MachineId,
     part::{Singleton, subsystem},
-    rows::time::{Rewards, UnpaidRewards},
+    rows::{
+        ledger::DailyRewards,
+        time::{Rewards, UnpaidRewards},
+    },
     table::Table,
 };
 
@@ -17,5 +20,7 @@ subsystem! {
         /// The benchmark reward that remains to be paid for each closed epoch, and the machines'
         /// credit that it is still owed for.
         pub(super) epochs: Table<u64, UnpaidRewards> = "reward_epochs",
+        /// The daily rewards of a backed network, and the ledger time in ms since which they accrue.
+        pub(super) daily: Table<(), (DailyRewards, u64), 4> = "daily_rewards",
     }
 }

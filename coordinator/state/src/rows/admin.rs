@@ -3,7 +3,7 @@
 use super::{
     accounts::{AccountRole, Limits},
     blocks::BlockPolicy,
-    ledger::MonetaryOperation,
+    ledger::{DailyRewards, MonetaryOperation},
 };
 use super::{budgets::Budgets, records::RetirementPolicy};
 use crate::{
@@ -196,4 +196,13 @@ pub enum Action {
     },
     /// Action 146 sets the URL of the service for single sign-on and notifications.
     SetPortal(String),
+    /// Action 151 sets those daily rewards of a backed network that have an amount.
+    SetRewards(DailyRewards<Option<Money>>),
+    /// Action 150 accepts withdrawals that the chain has and the ledger lacks.
+    ReconcileReserve {
+        /// The number of the last event of the reserve contract that the administrators have reviewed.
+        up_to_event: u64,
+        /// Whether the named accounts keep their money.
+        spares_accounts: bool,
+    },
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     economy::Economy,
-    effect::Memo,
-    ids::{AccountId, HoldId, JobId, ProposalId},
+    effect::{Cause, Memo},
+    ids::{AccountId, HoldId, JobId, ListingId, MachineId, ProposalId},
     keyed::Identified,
     money::Money,
     registry::RowPosition,
@@ -175,4 +175,51 @@ impl Identified for HeldTransfer {
 /// [`Money::MAX`].
 pub(crate) fn promised(economy: &Economy, faucet_total: Money) -> Option<Money> {
     economy.emission_bound()?.checked_add(faucet_total)
+}
+
+/// A payment of a job that a backed network keeps on its recipient's hold until the dispute window ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LockedPayment {
+    /// The machine's owner, or the listing's seller.
+    pub(crate) owner: AccountId,
+    pub(crate) work: PaidWork,
+    pub(crate) amount: Money,
+}
+
+/// The work for which a job pays. Variants are stored by position, so add new ones only at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PaidWork {
+    Training(MachineId),
+    Verification(MachineId),
+    Royalty(ListingId),
+}
+
+impl PaidWork {
+    /// Returns the machine that has done the work, unless the payment is a royalty.
+    pub(crate) const fn machine(self) -> Option<MachineId> {
+        match self {
+            Self::Training(machine) | Self::Verification(machine) => Some(machine),
+            Self::Royalty(_) => None,
+        }
+    }
+
+    /// Returns the cause under which statements list the payment.
+    pub(crate) const fn cause(self) -> Cause {
+        match self {
+            Self::Training(_) => Cause::PayTraining,
+            Self::Verification(_) => Cause::PayVerification,
+            Self::Royalty(_) => Cause::Royalty,
+        }
+    }
+}
+
+/// The most that a backed network pays as rewards in one day.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DailyRewards<Amount = Money> {
+    /// The subsidies on fees, which the subsidy budget pays.
+    pub subsidy: Amount,
+    /// The rewards for benchmark (drilling) work, which the campaigns budget pays.
+    pub campaigns: Amount,
+    /// The block rewards, which the treasury pays.
+    pub blocks: Amount,
 }

@@ -88,6 +88,11 @@ pub(crate) enum Timer {
     Retire(Retiree, u64),
     /// A key of this member expires.
     KeyExpiry(u32),
+    /// The dispute window of a job's locked payments has ended.
+    LockedPay(JobId),
+    /// A withdrawal or a signature of the reserve contract is due. The timer only makes an idle cluster
+    /// add a log entry, so that the ledger time advances.
+    Reserve,
 }
 
 impl Timer {
@@ -99,6 +104,7 @@ impl Timer {
             | Timer::Stake(_)
             | Timer::Loan(_)
             | Timer::KeyExpiry(_)
+            | Timer::Reserve
             | Timer::Promotion(_) => 1,
             Timer::Order(_) | Timer::Agreement(_) | Timer::Retire(..) => 4,
             Timer::Power(_) | Timer::Weight(_) | Timer::Affiliation(_) => 16,
@@ -111,7 +117,7 @@ impl Timer {
             | Timer::Dispute(_)
             | Timer::Escrow(_)
             | Timer::Machine(_) => 32,
-            Timer::Checks(_) => 128,
+            Timer::Checks(_) | Timer::LockedPay(_) => 128,
             Timer::Pool(_) => 1_024,
         }
     }

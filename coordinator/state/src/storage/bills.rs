@@ -8,7 +8,7 @@ use crate::{
     ids::{AccountId, NodeId},
     ledger::purchases,
     money::{InMai, Money},
-    outcome::Refusal,
+    outcome::{Detail, Refusal},
     rows::storage::StorageBill,
     state::State,
 };
@@ -32,6 +32,18 @@ impl State {
     /// Returns the time in ms from which an announced price applies, and that price, unless it applies already.
     pub fn next_storage_price(&self) -> Option<(u64, Money)> {
         self.storage.next_price.get(&()).copied().filter(|(from_ms, _)| *from_ms > self.now_ms())
+    }
+
+    /// Checks a price against the cap in the genesis of a backed network.
+    ///
+    /// # Errors
+    /// Refuses with `storage_price_cap`.
+    pub(crate) fn check_storage_price(&self, price: Money) -> Result<(), Refusal> {
+        let cap = self.backing().map(|backing| backing.storage_price_max);
+        cap.filter(|cap| price > *cap).map_or(Ok(()), |cap| {
+            let remedy = format!("choose at most {} MAI per GiB and day", InMai(cap));
+            Err(Refusal::StoragePriceCap(Detail::new(remedy)))
+        })
     }
 
     /// Lowers the price at once, or announces a higher one. Either replaces an earlier announcement.

@@ -4,6 +4,7 @@ use crate::{
     accounting,
     accounts::keys,
     context::Context,
+    earning::locked,
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
     ledger::{
@@ -15,6 +16,7 @@ use crate::{
     rows::{
         agreements::Earning,
         jobs::{JobRow, MemberStatus},
+        ledger::{LockedPayment, PaidWork},
     },
     stakes,
     state::State,
@@ -30,23 +32,39 @@ struct Payment {
 
 /// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold
 /// covers every machine for the whole rental. If replays after the rental's end exceed that, the
-/// last payments get what is left.
+/// last payments get what is left. A backed network locks the payments, and pays their subsidies only
+/// when it releases them.
 pub(crate) fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (fee_bp, payments) = (row.fee_bp, payments(row));
     let mut total = Money::ZERO;
     let mut fees = Vec::new();
     for payment in payments {
-        let paid = pay_one(state, ctx, job, &payment);
+        let pay = if state.is_backed() { lock_one } else { pay_one };
+        let paid = pay(state, ctx, job, &payment);
         total = total.checked_add(paid).unwrap_or(Money::MAX);
         record_payment(state, job, &payment, paid);
         fees.push((payment.owner, payment.machine, paid.fee_paid(fee_bp).unwrap_or(Money::ZERO)));
     }
     let fee = total.fee_paid(fee_bp).unwrap_or(Money::ZERO);
     job_holds::fee_from_hold(state, ctx, job, fee);
+    if state.is_backed() {
+        return;
+    }
     for (owner, machine, fee) in fees {
         rewards::subsidise(state, ctx, owner, machine, fee, Reference::Job(job));
     }
+}
+
+/// Locks one payment on the owner's account.
+fn lock_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) -> Money {
+    let Payment { cause, machine, owner, amount } = *payment;
+    let work =
+        if cause == Cause::PayTraining { PaidWork::Training } else { PaidWork::Verification };
+    let amount =
+        locked::lock(state, ctx, job, LockedPayment { owner, work: work(machine), amount });
+    accounting::assign_pay(state, job, machine, amount);
+    amount
 }
 
 /// Makes one payment to the owner's payout account, after first topping up the machine's deposit.

@@ -33,6 +33,7 @@ mod access;
 mod admin;
 mod arrays;
 mod assertions;
+mod beacon;
 mod blocks;
 mod catalog;
 mod commands;
@@ -41,6 +42,7 @@ mod market;
 mod pools;
 mod records;
 mod reruns;
+mod reserve;
 pub mod steps;
 mod storage;
 pub mod verification;
@@ -117,7 +119,7 @@ pub fn log_of(name: &str, text: &str) -> Log {
 
 fn genesis(args: &Args<'_>) -> TestGenesis {
     let default = TestGenesis::default();
-    TestGenesis {
+    let plain = TestGenesis {
         nodes: args.number("nodes", default.nodes),
         test_network: args.number("test", 1) == 1,
         faucet_daily: args.amount("faucet_daily", default.faucet_daily),
@@ -133,7 +135,9 @@ fn genesis(args: &Args<'_>) -> TestGenesis {
         on_disagreement: args.get("on_disagreement").unwrap_or_default().to_owned(),
         measures: args.get("measures").is_some(),
         stake: args.amount("stake", default.stake),
-    }
+        backing: None,
+    };
+    reserve::genesis(plain, args)
 }
 
 fn step(world: &mut World, line: &str, place: &str) {
@@ -216,7 +220,7 @@ fn step(world: &mut World, line: &str, place: &str) {
         assert_eq!(seen, kinds.split_whitespace().collect::<Vec<_>>(), "{place}");
     } else if let Some(rest) = line.strip_prefix("movements") {
         assertions::movements(world, rest, place);
-    } else {
+    } else if !reserve::step(world, line, place) {
         run_command_line(world, line, place);
     }
 }
@@ -230,8 +234,12 @@ pub fn measure(world: &mut World, machines: &[&str], place: &str) {
 fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], place: &str) {
     let text =
         format!("campaign kernel={kernel} params={params} units=5 redundancy={}", machines.len());
-    let campaign = command_of(world, "admin", &text, place);
-    assert!(matches!(world.submit_one("admin", campaign), Outcome::Done { .. }), "{place}");
+    if world.state.is_backed() {
+        step(world, &format!("admins: propose do={text} => done"), place);
+    } else {
+        let campaign = command_of(world, "admin", &text, place);
+        assert!(matches!(world.submit_one("admin", campaign), Outcome::Done { .. }), "{place}");
+    }
     let measured = |world: &World, name: &&str| {
         let row = world.state.power(world.machine(name));
         row.and_then(|row| row.speeds.get(&kernel)).is_some_and(|speed| !speed.provisional())
@@ -384,6 +392,7 @@ fn run_command_line(world: &mut World, line: &str, place: &str) {
         commands
             .split(" ; ")
             .map(|command| command_of(world, signer, command.trim(), place))
+            .map(|command| reserve::with_consent(world, signer, command))
             .collect()
     });
     let result = world.submit_with_options(signer, kinds, &options);

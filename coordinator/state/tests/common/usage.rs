@@ -38,7 +38,8 @@ impl Statements {
             match movement.cause {
                 Faucet | Transfer | HoldPlaced | HoldPosted | HoldVoided | HoldLapsed
                 | Emission | Issue | Redeem | Burn | Grant | Subsidy | Campaign | Unspent
-                | Stake | Slash | Reward => {}
+                | Stake | Slash | Reward | Funding | PayIn | Withdrawal | WithdrawalRefund
+                | WithdrawalHold => {}
                 PayTraining | PayVerification | PayRent | Earn | Royalty | PoolFee | Fee
                     if gain > 0 =>
                 {

@@ -20,7 +20,7 @@ const OWNERS: [&str; 5] = ["alice", "bob", "carol", "dave", "thief"];
 
 /// Templates of commands, with the weakest role that may sign each. 3 is the account's own key. `JOB`, `ORDER` and
 /// `RENTAL` stand for recent ones of the team, and `N` for a random number from 1 to 8.
-const TEMPLATES: [(usize, &str); 26] = [
+const TEMPLATES: [(usize, &str); 27] = [
     (1, "order price=NMAI total=NMAI duration=1800"),
     (1, "order price=NMAI total=20MAI machines=2 least=1 duration=600 lasts=+30h"),
     (1, "order price=2MAI total=NMAI where=cores>=99 lasts=+30h"),
@@ -42,6 +42,7 @@ const TEMPLATES: [(usize, &str); 26] = [
     (3, "transfer to=thief amount=NMAI"),
     (3, "hold to=thief amount=NMAI"),
     (3, "burn amount=NMAI"),
+    (3, "fund amount=NMAI"),
     (3, "payout to=thief"),
     (3, "rotate new=stolen"),
     (3, "enrol machine=m9"),

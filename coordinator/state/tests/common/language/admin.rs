@@ -98,6 +98,11 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "storage_price" => {
             Kind::SetStoragePrice(v1::SetStoragePrice { amount: args.money("amount", "0") })
         }
+        "rewards" => {
+            let amount = |name| args.get(name).map(expand_amount).unwrap_or_default();
+            let [subsidy, campaigns, blocks] = ["subsidy", "campaigns", "blocks"].map(amount);
+            Kind::SetRewards(v1::DailyRewards { subsidy, campaigns, blocks })
+        }
         "retirement" => super::records::retirement(args),
         "budgets" => super::records::budgets(args),
         "stake" => Kind::SetStake(v1::SetStake { amount: args.money("amount", "0") }),
@@ -119,6 +124,7 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
             reference: reference(args),
         }),
         other => super::access::action(world, other, args)
+            .or_else(|| super::reserve::action(world, other, args))
             .unwrap_or_else(|| panic!("{}: there is no action {other:?}", args.location)),
     }
 }

@@ -19,6 +19,9 @@ pub fn see(world: &World, rest: &str, place: &str) {
     let mut fields: BTreeMap<&str, String> = BTreeMap::new();
     match kind {
         "member" | "usage" => fields = super::access::fields(world, kind, name, &args),
+        "reserve" | "withdrawal" | "automatic" => {
+            fields = super::reserve::fields(world, kind, name)
+        }
         "account" => {
             let row = world
                 .state
@@ -28,6 +31,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("held", row.held.to_string());
             fields.insert("holds", row.holds.to_string());
             fields.insert("locked", world.state.locked(world.account(name)).to_string());
+            fields.insert("debt", world.state.debt(row.id).to_string());
             fields.insert("role", row.role_name().to_owned());
             let conduct = world.state.conduct(world.account(name));
             fields.insert("seller", reliability(conduct.seller));

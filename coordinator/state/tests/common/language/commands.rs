@@ -38,6 +38,10 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             quality: args.get("quality").unwrap_or("ram").to_owned(),
             value: args.number("value", 0),
         }),
+        "fund" => Kind::FundBudget(v1::FundBudget {
+            budget: args.get("budget").unwrap_or("treasury").to_owned(),
+            amount: args.money("amount", "0"),
+        }),
         "burn" => Kind::BurnFunds(v1::BurnFunds { amount: args.money("amount", "0") }),
         "transfer" => Kind::Transfer(v1::Transfer {
             to: world.account(args.required("to")).0.to_vec(),
@@ -201,6 +205,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             Kind::AnnounceRules(v1::AnnounceRules { version: args.number("version", 1) as u32 })
         }
         "beat" => beat(world, args),
+        "beacon" => super::beacon::update(world, signer, args),
         "online" => Kind::MachineOnline(v1::MachineOnline {
             machine: machine(""),
             round_trip_us: args.number("rtt", 0),
@@ -224,6 +229,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             .or_else(|| verification::command(world, signer, other, args))
             .or_else(|| super::disputes::command(world, signer, other, args))
             .or_else(|| super::access::command(world, other, args))
+            .or_else(|| super::reserve::command(world, signer, other, args))
             .or_else(|| pools::command(world, other, args))
             .or_else(|| super::storage::command(world, other, args))
             .or_else(|| super::records::command(world, other, args))

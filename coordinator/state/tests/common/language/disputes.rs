@@ -103,7 +103,7 @@ pub(super) fn game(world: &mut World, line: &str, place: &str) {
 /// `buyer`.
 pub fn player(world: &World, row: &DisputeRow, side: Side) -> String {
     let Some(party) = row.party(side) else { return "none".to_owned() };
-    let others = ["rig1", "bob", "buyer"].map(str::to_owned);
+    let others = ["rig1", "rig2", "rig3", "rig4", "bob", "buyer"].map(str::to_owned);
     let is_party = |name: &String| match party.player {
         Player::Machine(machine) => world.machine(name) == machine,
         Player::Buyer(account) => world.account(name) == account,
