@@ -2,10 +2,7 @@
 //! round once it has applied the previous one. The leader proposes a round when it is due and a
 //! majority's shares have arrived. Every voter also takes part in the generation of the beacon's key.
 
-use super::{
-    due,
-    idle::{IDLE_BEACON_INTERVAL_MS, IdleTracker},
-};
+use super::idle::{IDLE_BEACON_INTERVAL_MS, IdleTracker};
 use matrixai_proto::v1::{Beat, BeatShare, UpdateBeacon, update_beacon::Step};
 use matrixai_protocol::vrf::PROOF_BYTES;
 use matrixai_state::{
@@ -105,6 +102,12 @@ impl BeaconRounds {
     /// share depends only on the state, so a replay at start-up computes one share rather than one
     /// per round.
     pub(super) fn prepare_share(&mut self, state: &State) -> bool {
+        if state.beacon_threshold().is_none() {
+            // The round will use a key that does not exist yet, so the leader would take any share for a false one.
+            self.prepared = None;
+            self.shares.clear();
+            return false;
+        }
         let number = next_round(state);
         let round = (number, state.beacon_input(), state.beacon_key().map(|key| key.group_key));
         if self.prepared == Some(round) || self.awaits_era(state) {
@@ -214,7 +217,7 @@ impl BeaconRounds {
     ) -> Option<UpdateBeacon> {
         let era = self.era?;
         self.watch_generation(state, now);
-        if !due(self.updated_at, RESEND_MS, now) {
+        if self.updated_at.is_some_and(|at| now.saturating_sub(at) < RESEND_MS) {
             return None;
         }
         let update = self.voter.due_update(state, era, ledger_ms)?;

@@ -3,10 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    common::{
-        TestGenesis, World, beacon_voter,
-        language::{self, run_lines},
-    },
+    common::{TestGenesis, World, beacon_voter, language::run_lines},
     format::check,
     verification::{MACHINES, market},
 };
@@ -273,7 +270,7 @@ fn removing_a_candidate_does_not_move_a_check_between_the_others() {
 /// incomplete, and a second restore is being reported.
 #[test]
 fn beacon_rows_keep_their_bytes() {
-    let mut world = language::world_of("genesis");
+    let mut world = World::new(&TestGenesis::default());
     deal_falsely(&mut world, 3, 0);
     world.generate_beacon_key(&[2]);
     world.beat();

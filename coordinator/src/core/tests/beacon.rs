@@ -13,8 +13,10 @@ fn voter(node: u8) -> BeaconVoter {
 
 /// Returns node 1 as a leader that has just started with this state, and that maintains the beacon.
 fn leader(state: State, era: &[u8]) -> Harness {
+    // Every harness uses the same command ids, so the envelopes of an earlier one must have expired.
+    let now = state.now_ms() - WALL + 120_000;
     let harness = Harness::started(1, state);
-    let mut harness = Harness { core: harness.core.maintaining_beacon(era), ..harness };
+    let mut harness = Harness { core: harness.core.maintaining_beacon(era), now, ..harness };
     harness.status(2, PeerStatus::default());
     harness.on(Event::Role { role: Role::Leader, leader: 1 });
     harness
