@@ -4,7 +4,7 @@ use crate::{
     abi::{self, narrow},
     error::{Result, malformed},
     message::Signers,
-    node::Log,
+    node::ChainLog,
 };
 use alloy_primitives::{B256, U256};
 use alloy_sol_types::SolEvent;
@@ -14,7 +14,7 @@ use matrixai_proto::v1::{self, reserve_event::Kind};
 ///
 /// # Errors
 /// Fails unless the log is one of the contract's events.
-pub fn decode_event(log: &Log) -> Result<v1::ReserveEvent> {
+pub fn decode_event(log: &ChainLog) -> Result<v1::ReserveEvent> {
     let event = log.topics.get(1).zip(kind(log)).map(|(number, kind)| v1::ReserveEvent {
         number: narrow(U256::from_be_bytes(*number)),
         block: log.block,
@@ -25,14 +25,14 @@ pub fn decode_event(log: &Log) -> Result<v1::ReserveEvent> {
 }
 
 /// Returns `None` if the log is an event of another type.
-pub(crate) fn decode<E: SolEvent>(log: &Log) -> Option<E> {
+pub(crate) fn decode<E: SolEvent>(log: &ChainLog) -> Option<E> {
     if log.topics.first() != Some(&E::SIGNATURE_HASH.0) {
         return None;
     }
     E::decode_raw_log_validate(log.topics.iter().copied().map(B256::new), &log.data).ok()
 }
 
-fn kind(log: &Log) -> Option<Kind> {
+fn kind(log: &ChainLog) -> Option<Kind> {
     Some(if let Some(abi::Swept { account, amount, .. }) = decode(log) {
         Kind::Swept(v1::TokensSwept { account: account.to_vec(), amount_tokens: narrow(amount) })
     } else if let Some(event) = decode::<abi::Requested>(log) {

@@ -40,16 +40,14 @@ pub use error::ChainError;
 pub use event::decode_event;
 pub use follower::{Applied, EVENTS_PER_POLL_MAX, Follower, Reading, ReserveReader};
 pub use key::{ChainKey, InvalidKey, recover};
+pub use matrixai_protocol::Hash;
 pub use message::{Domain, Message, Signature, Signers, Withdrawal};
-pub use node::{Block, BlockTag, ChainNode, Log, Receipt};
+pub use node::{Block, BlockTag, ChainLog, ChainNode, Receipt};
 pub use pay_in::{pay_in_address, pay_in_address_of, payment_uri};
 pub use reserve::{Reserve, ReserveStatus, WithdrawalStatus};
 pub use transaction::{SignedTransaction, Transaction};
 pub use transport::Transport;
 pub use units::{DECIMALS_MAX, Units};
-
-/// A digest, a topic, or the id of a transaction, a withdrawal or an era.
-pub type Hash = [u8; 32];
 
 pub fn keccak256(bytes: &[u8]) -> Hash {
     alloy_primitives::keccak256(bytes).0

@@ -43,7 +43,7 @@ pub struct Block {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Log {
+pub struct ChainLog {
     pub address: Address,
     pub topics: Vec<Hash>,
     pub data: Vec<u8>,
@@ -157,7 +157,7 @@ impl ChainNode {
         topics: &[&[Hash]],
         from: u64,
         to: u64,
-    ) -> Result<Vec<Log>> {
+    ) -> Result<Vec<ChainLog>> {
         let position = |values: &&[Hash]| {
             if values.is_empty() {
                 Value::Null
@@ -277,8 +277,8 @@ fn call_json(from: Option<Address>, to: Option<Address>, data: &[u8]) -> Value {
     call
 }
 
-fn parse_log(log: &Value) -> Result<Log> {
-    Ok(Log {
+fn parse_log(log: &Value) -> Result<ChainLog> {
+    Ok(ChainLog {
         address: Address(array(&log["address"])?),
         topics: list(&log["topics"])?.iter().map(array).collect::<Result<_>>()?,
         data: bytes(&log["data"])?,

@@ -2,7 +2,7 @@
 //! bytecode has accepted, with its logs and its return values.
 
 use crate::{
-    Address, BlockTag, Call, ChainKey, ChainNode, Domain, Log, Message, Parameters, Reserve,
+    Address, BlockTag, Call, ChainKey, ChainLog, ChainNode, Domain, Message, Parameters, Reserve,
     ReserveStatus, Signature, Signers, Transport, Withdrawal, WithdrawalStatus, abi, decode_event,
     error::Result, pay_in_address,
 };
@@ -174,8 +174,13 @@ fn calls_and_events_are_those_of_the_contract() {
         for log in list(&known["logs"]) {
             let (topics, data) =
                 (list(&log["topics"]).iter().map(array).collect(), bytes(&log["data"]));
-            let raw =
-                Log { address: domain().contract, topics, data, block: 5, transaction: [6; 32] };
+            let raw = ChainLog {
+                address: domain().contract,
+                topics,
+                data,
+                block: 5,
+                transaction: [6; 32],
+            };
             let event = list(&log["event"]);
             let expected = v1::ReserveEvent {
                 number: number(&event[1]),

@@ -2,7 +2,7 @@
 
 use super::mock::{self, respond, serve};
 use crate::{
-    Address, Applied, Block, BlockTag, ChainError, ChainNode, Follower, Log, ReserveReader,
+    Address, Applied, Block, BlockTag, ChainError, ChainLog, ChainNode, Follower, ReserveReader,
     Transport, abi, decode_event, error::Result, transport::HttpTransport,
 };
 use alloy_sol_types::{Revert, SolError as _, SolEvent as _};
@@ -164,7 +164,7 @@ proptest! {
     ) {
         let data = words.into_iter().flat_map(|it| abi::word(it).to_be_bytes::<32>()).collect();
         let topics = [vec![first], topics].concat();
-        let log = Log { address: Address::ZERO, topics, data, block: 1, transaction: [0; 32] };
+        let log = ChainLog { address: Address::ZERO, topics, data, block: 1, transaction: [0; 32] };
         let _ = decode_event(&log);
     }
 
