@@ -151,8 +151,8 @@ impl Counts {
 
     /// Returns the required cases that have not occurred.
     pub fn unreached(&self, scenario: Scenario) -> Vec<&'static str> {
-        let of_restores = RESTORE_CASES.into_iter().filter(|_| scenario.restores);
-        CASES.into_iter().chain(of_restores).filter(|case| self.of(case) == 0).collect()
+        let further: &[_] = if scenario.restores { &RESTORE_CASES } else { &["removal refused"] };
+        CASES.iter().chain(further).copied().filter(|case| self.of(case) == 0).collect()
     }
 
     fn add(&mut self, case: &'static str) {

@@ -1,7 +1,8 @@
 //! The faults of a run, and the operators' and guardians' repairs after them.
 //!
-//! The faults stay within what the design tolerates: at most two coordinators lie, and only one ever
-//! leaves, so three of the first signers always remain.
+//! The faults stay within what the design tolerates: at most two coordinators lie, and three signers
+//! always remain. A recovery and the guardians can remove a coordinator whatever the ledger says, so they
+//! remove only `LEAVER`, and only in runs in which the administrators remove nobody else.
 
 use super::{
     Plant, Scenario, Violation,
@@ -26,6 +27,8 @@ use std::mem::take;
 
 /// The coordinator that the administrators, a recovery or the guardians may remove.
 pub(super) const LEAVER: usize = FOUNDERS - 1;
+/// The coordinator that the administrators also try to remove in some runs.
+const SECOND_LEAVER: usize = 1;
 const THIEF: Address = Address([0xee; 20]);
 
 /// The faulty parties of a run, and their present behaviour.
@@ -35,6 +38,9 @@ pub(super) struct Faults {
     /// The coordinator whose chain node lies. It tells the same lies as the dishonest coordinator.
     deceived: usize,
     lie: Option<NodeFault>,
+    /// Whether the dishonest coordinator reports the chain truthfully while another one is deceived.
+    has_one_liar: bool,
+    removes_two: bool,
     /// Whether the dishonest coordinator claims another one's address, and goes on lying for ever.
     is_incorrigible: bool,
     failures: [Option<NodeFault>; COORDINATORS],
@@ -60,13 +66,16 @@ struct Snapshot {
 impl Faults {
     pub(super) fn new(rng: &mut Rng, scenario: Scenario) -> Self {
         let dishonest = *rng.pick(&[LEAVER, LEAVER - 1]);
+        let removes_two = !scenario.restores && rng.one_in(6);
         Self {
             is_healing: false,
             dishonest,
-            // Two liars cannot forge an event, but they could hide a real gap in the balance.
-            deceived: if scenario.restores { dishonest } else { *rng.pick(&[0, dishonest]) },
+            deceived: *rng.pick(&[0, dishonest]),
             lie: None,
-            is_incorrigible: dishonest == LEAVER && rng.one_in(3),
+            // Two liars cannot forge an event, but they could feign a gap in the balance or hide one.
+            has_one_liar: scenario.restores || rng.one_in(2),
+            removes_two,
+            is_incorrigible: dishonest == LEAVER && !removes_two && rng.one_in(3),
             failures: [None; COORDINATORS],
             finality_lag: 0,
             is_sender_down: false,
@@ -79,6 +88,11 @@ impl Faults {
                 u64::MAX
             },
         }
+    }
+
+    /// Whether the ledger's view of the contract's balance can be trusted at every moment.
+    pub(super) const fn has_one_liar(&self) -> bool {
+        self.has_one_liar
     }
 
     fn is_dishonest(&self, coordinator: usize) -> bool {
@@ -103,9 +117,14 @@ impl World<'_> {
         }
         self.disturb_contract();
         match self.rng.below(40) {
+            _ if self.faults.removes_two && round < 2 => self.add_coordinator()?,
+            20.. if self.faults.removes_two => {
+                let coordinator = *self.rng.pick(&[LEAVER, SECOND_LEAVER]);
+                self.remove_coordinator(coordinator)?;
+            }
             0 | 1 => self.add_coordinator()?,
-            2..6 => self.remove_leaver()?,
-            6 if self.rng.one_in(2) => self.recover(),
+            2..6 => self.remove_coordinator(LEAVER)?,
+            6 if !self.faults.removes_two && self.rng.one_in(2) => self.recover(),
             7..10 => self.restart()?,
             10..20 => self.repair()?,
             _ => {}
@@ -129,8 +148,9 @@ impl World<'_> {
         let (halts, voters) = (state.reserve_halts(), self.ledger.voters(self.founding));
         // The restored members may lack a signer that has joined in the lost time.
         let is_stranger = |address: &Address| voters.iter().all(|of| signer(of.0) != *address);
+        let proposed = contract.status().proposed.iter().flat_map(|(of, _)| &of.addresses);
         let needs_member = halts.contains(&Halt::NoTolerance)
-            || contract.status().signers.addresses.iter().any(is_stranger);
+            || contract.status().signers.addresses.iter().chain(proposed).any(is_stranger);
         if needs_member && voters.iter().filter(|of| of.0 != LEAVER).count() < FOUNDERS {
             self.add_coordinator()
         } else if halts.contains(&Halt::NoTolerance) {
@@ -152,11 +172,12 @@ impl World<'_> {
 
     pub(super) fn node_fault(&mut self, coordinator: usize) -> Option<NodeFault> {
         let faults = &self.faults;
+        let may_lie = !faults.has_one_liar || coordinator == faults.deceived;
         let (case, fault) = match self.scenario.plant {
             Some(Plant::SharedNode) => return Some(NodeFault::AltersEvents),
             Some(Plant::UnfinalisedEvents) => return Some(NodeFault::Unfinalised),
             Some(Plant::RepeatedEvents) => return Some(NodeFault::RepeatsSweep),
-            _ if faults.is_dishonest(coordinator) => ("coordinator lied", faults.lie?),
+            _ if faults.is_dishonest(coordinator) && may_lie => ("coordinator lied", faults.lie?),
             _ if coordinator == faults.deceived && !faults.is_healing => {
                 ("chain node lied", faults.lie?)
             }
@@ -286,7 +307,9 @@ impl World<'_> {
                 let ids = terms.and_then(Withdrawal::from_wire).map(|terms| terms.id);
                 Call::Cancel { ids: ids.into_iter().chain([[0xcc; 32]]).collect(), signatures }
             }
-            3 if self.rng.one_in(2) => Call::RemoveSigner { signer: signer(LEAVER), signatures },
+            3 if !self.faults.removes_two && self.rng.one_in(2) => {
+                Call::RemoveSigner { signer: signer(LEAVER), signatures }
+            }
             4 => {
                 self.counts.add("gift");
                 return self.mempool.push(Transaction::Gift(self.rng.between(1, 200)));
@@ -296,6 +319,7 @@ impl World<'_> {
                 return self.mempool.push(Transaction::SetBlocked(receiver(user), true));
             }
             8..14 if status.proposed.is_some() => Call::CancelSigners { signatures },
+            14..20 if self.scenario.plant != Some(Plant::SignersNeverChange) => Call::ApplySigners,
             _ => return,
         };
         self.mempool.push(Transaction::Call(call));
@@ -311,12 +335,16 @@ impl World<'_> {
         self.administer(vec![self.founding.addition(coordinator), promotion])
     }
 
-    fn remove_leaver(&mut self) -> Result<(), Violation> {
-        if self.ledger.state.voters().count() <= FOUNDERS {
-            return Ok(());
+    /// Proposes a removal without regard for the contract's signers, which the ledger has to protect.
+    fn remove_coordinator(&mut self, coordinator: usize) -> Result<(), Violation> {
+        let voters = self.ledger.voters(self.founding);
+        let found = voters.iter().find(|of| of.0 == coordinator && voters.len() > FOUNDERS);
+        let Some((_, node)) = found else { return Ok(()) };
+        self.administer(vec![admin_action::Kind::RemoveNode(v1::RemoveNode { node: node.0 })])?;
+        if self.ledger.state.voters().count() == voters.len() {
+            self.counts.add("removal refused");
         }
-        let removal = v1::RemoveNode { node: LEAVER as u64 + 1 };
-        self.administer(vec![admin_action::Kind::RemoveNode(removal)])
+        Ok(())
     }
 
     /// Works like `cluster recover`, which excludes a coordinator and begins an era without losing an entry.

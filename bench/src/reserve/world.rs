@@ -291,6 +291,12 @@ impl<'a> World<'a> {
             has_reconciled,
         };
         self.books.check(&audit, &mut self.counts)?;
+        let may_be_short = self.scenario.restores || !self.faults.has_one_liar();
+        ensure(
+            may_be_short || !state.reserve_halts().contains(&Halt::Shortfall),
+            "one liar cannot feign a shortfall",
+            || format!("{:?}", state.solvency()),
+        )?;
         self.books.is_restoring = self.books.is_restoring
             && (state.reserve_era() != self.era
                 || state.reserve_halts().contains(&Halt::Restoring));

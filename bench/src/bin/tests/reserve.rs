@@ -14,7 +14,7 @@ fn campaign(restores: bool, short: u64, full: u64) {
 
 #[test]
 fn no_money_is_lost_or_doubled_under_faults() {
-    campaign(false, 40, 1_000);
+    campaign(false, 60, 1_000);
 }
 
 #[test]
