@@ -1,6 +1,6 @@
 //! The requests that the sender makes of its chain node.
 
-use crate::wallet::Fees;
+use crate::fees::Fees;
 use matrixai_chain::{
     Address, Block, BlockTag, Call, ChainError, ChainKey, Hash, Reserve, ReserveStatus,
     Transaction, WithdrawalStatus,

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `plan` | The pure decision which calls are due. |
 //! | `pay_ins`, `withdrawals` | The choice of the few balances and statuses that a round reads. |
-//! | `wallet` | Nonces, gas prices and the replacement of stuck transactions. |
+//! | `wallet`, `fees` | Nonces, gas prices and the replacement of stuck transactions. |
 //! | `round` | One round of reading, planning, simulating and sending. |
 //! | `chain`, `cluster` | The connections to the chain node and to the coordinators. |
 //! | `service`, `metrics` | The running service, with `/health` and `/metrics`. |
@@ -17,6 +17,7 @@
 
 mod chain;
 mod cluster;
+mod fees;
 mod metrics;
 mod pay_ins;
 mod plan;
@@ -29,6 +30,6 @@ mod wallet;
 mod withdrawals;
 
 pub use chain::chain_error;
+pub use fees::SpendingLimits;
 pub use plan::{AccountId, ChainView, LedgerView, Select, plan, plan_with};
 pub use service::{SenderLog, Service, Settings};
-pub use wallet::Limits;

@@ -1,6 +1,6 @@
 //! The outcome of a round, from which the service derives its log, its metrics and its health.
 
-use crate::wallet::Fees;
+use crate::fees::Fees;
 use matrixai_chain::{Call, ChainError, Hash};
 use std::fmt;
 

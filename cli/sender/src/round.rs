@@ -2,10 +2,11 @@
 
 use crate::{
     chain::{Answer, Chain, WalletState},
+    fees::{Fees, SpendingLimits},
     pay_ins::PayIns,
     plan::{AccountId, ChainView, LedgerView, plan},
     report::{Event, Problem, Report, Step, Task},
-    wallet::{BATCH_MAX, Fees, Limits, Wallet},
+    wallet::{BATCH_MAX, Wallet},
     withdrawals::Withdrawals,
 };
 use matrixai_chain::{Address, Block, BlockTag, Call, ChainError};
@@ -34,7 +35,7 @@ pub(crate) struct Update {
 
 pub(crate) struct Sender {
     backing: v1::Backing,
-    limits: Limits,
+    limits: SpendingLimits,
     /// Each coordinator's last replies, or the reason why it has not answered. The rounds use them in turn, so
     /// that no coordinator can hide work.
     views: Vec<Option<Result<LedgerView, String>>>,
@@ -77,7 +78,7 @@ impl Sender {
     pub(crate) fn new(
         backing: v1::Backing,
         (contract, token): (Address, Address),
-        limits: Limits,
+        limits: SpendingLimits,
         coordinators: usize,
     ) -> Self {
         Self {
@@ -173,7 +174,12 @@ impl Sender {
     fn settle(&mut self, chain: &impl Chain, moment: Moment, report: &mut Report) -> Answer<()> {
         while let Some(pending) = self.wallet.first_mined(&moment.wallet) {
             for (transaction, task) in pending.versions.iter().rev() {
-                let Some(has_succeeded) = chain.has_succeeded(transaction)? else { continue };
+                let has_succeeded = match chain.has_succeeded(transaction) {
+                    Ok(Some(has_succeeded)) => has_succeeded,
+                    Err(error @ ChainError::Unreachable(_)) => return Err(error),
+                    // A receipt that the node never serves must not stop all later work.
+                    Ok(None) | Err(_) => continue,
+                };
                 if has_succeeded {
                     self.yielding.pause_s /= 2;
                 } else if self.yielding.until_s <= moment.now_s {

@@ -3,11 +3,11 @@
 use crate::{
     chain::{Chain as _, RemoteChain, chain_error},
     cluster,
+    fees::SpendingLimits,
     metrics::Metrics,
     pay_ins::COORDINATORS_MAX,
     report::Problem,
     round::{Sender, Update},
-    wallet::Limits,
 };
 use actix_web::{
     App, HttpResponse, HttpServer,
@@ -40,7 +40,7 @@ pub struct Settings {
     pub node: ChainNode,
     /// The key that pays for gas and receives the fees.
     pub key: ChainKey,
-    pub limits: Limits,
+    pub limits: SpendingLimits,
     pub poll_interval: Duration,
     /// The `host:port` at which `/health` and `/metrics` are served, if they are wanted.
     pub listen: Option<String>,

@@ -132,9 +132,9 @@ fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
 
     // The restored ledger will lack the transfer, so Bob has no money for his withdrawal there.
     backed.run(ANN, &format!("account transfer {bob} 30"));
-    backed.run("bob.key", &format!("account withdraw 30 {receiver}"));
-    backed.run(ANN, &format!("account withdraw 20 {receiver}"));
-    until("both withdrawals are paid", || backed.chain.balance(&receiver) == mai("49.6"));
+    backed.run("bob.key", &format!("account withdraw 30 {receiver} --wait"));
+    backed.run(ANN, &format!("account withdraw 20 {receiver} --wait"));
+    assert_eq!(backed.chain.balance(&receiver), mai("49.6"));
     let home = backed.cluster.home.path().to_owned();
     for number in 1..=4 {
         let key = home.join(format!("coordinator-{number}/data/node.key"));

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::{
-    Limits,
+    SpendingLimits,
     chain::{Answer, Chain, WalletState},
+    fees::Fees,
     report::{Problem, Task},
     round::{Sender, Update},
-    wallet::Fees,
 };
 use matrixai_chain::{
     Block, BlockTag, Call, ChainError, WithdrawalStatus, keccak256, pay_in_address,
@@ -16,8 +16,8 @@ use std::{cell::RefCell, collections::BTreeMap};
 pub(super) const GWEI: u128 = 1_000_000_000;
 pub(super) const GAS: u64 = 100_000;
 pub(super) const FINALITY_BLOCKS: usize = 5;
-pub(super) const LIMITS: Limits =
-    Limits { gas_price_wei_max: 100 * GWEI, ether_price_tokens: None, replace_after_s: 3 };
+pub(super) const LIMITS: SpendingLimits =
+    SpendingLimits { gas_price_wei_max: 100 * GWEI, ether_price_tokens: None, replace_after_s: 3 };
 
 /// The state after one block.
 #[derive(Clone, Default)]
@@ -43,6 +43,7 @@ pub(super) struct Node {
     pub(super) is_another_chain: bool,
     pub(super) log_blocks_max: u64,
     pub(super) omits_logs: bool,
+    pub(super) refuses_receipts: bool,
     /// The accounts whose pay-in addresses the token has blocked.
     pub(super) blocked: Vec<AccountId>,
     pub(super) balance_reads: usize,
@@ -54,7 +55,7 @@ pub(super) struct Node {
 pub(super) struct World {
     node: RefCell<Node>,
     pub(super) sender: Sender,
-    pub(super) limits: Limits,
+    pub(super) limits: SpendingLimits,
     /// The replies of each coordinator, or `None` while it is down.
     pub(super) ledgers: Vec<Option<LedgerView>>,
     accounts: Vec<AccountId>,
@@ -145,7 +146,7 @@ impl Node {
 
 impl World {
     /// Starts a sender that has read the balances of this many accounts, and hears of two coordinators.
-    pub(super) fn new(accounts: usize, limits: Limits) -> Self {
+    pub(super) fn new(accounts: usize, limits: SpendingLimits) -> Self {
         let genesis = State { status: status(), ether_wei: GWEI * GWEI, ..State::default() };
         let node = Node {
             blocks: vec![genesis; FINALITY_BLOCKS + 1],
@@ -308,6 +309,9 @@ impl Chain for RefCell<Node> {
 
     fn has_succeeded(&self, transaction: &Hash) -> Answer<Option<bool>> {
         answer(self, |node| {
+            if node.refuses_receipts {
+                return refusal("the receipt is missing");
+            }
             Ok(node.head().mined.iter().find(|(hash, ..)| hash == transaction).map(|of| of.2))
         })
     }

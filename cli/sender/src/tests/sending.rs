@@ -1,11 +1,11 @@
 //! Getting transactions mined, whatever the chain, the cluster and other senders do.
 
 use super::{fake::*, *};
-use crate::{Limits, report::Problem, wallet::BATCH_MAX};
+use crate::{SpendingLimits, report::Problem, wallet::BATCH_MAX};
 use matrixai_chain::{Call, ChainError, WithdrawalStatus};
 
 /// Returns a world in which this many accounts have just been paid.
-fn funded(accounts: usize, limits: Limits) -> World {
+fn funded(accounts: usize, limits: SpendingLimits) -> World {
     let mut world = World::new(accounts, limits);
     world.node().pay_in(0..accounts, MINIMUM);
     world
@@ -95,7 +95,7 @@ fn a_rising_base_fee_is_followed_up_to_the_limit_and_then_waited_out() {
 #[test]
 fn with_a_price_of_ether_no_sweep_costs_more_than_it_earns() {
     // A sweep earns 100 tokens, which then pay for 20 gwei for each of its 100,000 units of gas.
-    let mut world = funded(40, Limits { ether_price_tokens: Some(50_000), ..LIMITS });
+    let mut world = funded(40, SpendingLimits { ether_price_tokens: Some(50_000), ..LIMITS });
     world.node().base_fee_wei = 21 * GWEI;
     assert_eq!((world.run(3), world.node().outcomes()), (Some(Problem::GasTooExpensive), (0, 0)));
     (world.node().base_fee_wei, world.node().priority_wei_min) = (10 * GWEI, 9 * GWEI);
@@ -141,6 +141,13 @@ fn a_lost_reply_does_not_cause_a_second_transaction() {
     world.round();
     world.run(5);
     assert_eq!((world.node().outcomes(), world.node().accepted.len()), ((1, 0), 1));
+}
+
+#[test]
+fn a_node_that_serves_no_receipts_does_not_stop_the_work() {
+    let mut world = funded(BATCH_MAX + 1, LIMITS);
+    world.node().refuses_receipts = true;
+    assert_eq!((world.run(4), world.node().outcomes()), (None, (BATCH_MAX + 1, 0)));
 }
 
 #[test]

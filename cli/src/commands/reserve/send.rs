@@ -4,7 +4,7 @@ use super::Payer;
 use crate::{args::SendArgs, commands::CliContext, output, stdin};
 use matrixai_chain::Units;
 use matrixai_client::{Error, Result, money::parse_mai};
-use matrixai_sender::{Limits, Service, Settings};
+use matrixai_sender::{Service, Settings, SpendingLimits};
 use matrixai_views::{chain_name, evm_address};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
@@ -24,7 +24,7 @@ pub(super) async fn run(context: &CliContext, args: SendArgs) -> Result<()> {
             Error::usage("--ether-price must be above 0, with no more decimals than the token")
         })
     };
-    let limits = Limits {
+    let limits = SpendingLimits {
         gas_price_wei_max: args.gas_price_wei_max,
         ether_price_tokens: ether_price.map(in_tokens).transpose()?,
         replace_after_s: args.replace_after_s,
