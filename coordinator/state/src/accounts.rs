@@ -32,6 +32,7 @@ pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) 
             state.accounts.rows.insert(id, row);
         }
     }
+    state.reserve.admit(&id);
     let place = state.accounts.rows.find(&id).expect("the account has a row now");
     state.accounts.keys.insert(ctx.key, KeyOwner::Account(id, place));
     if cmd.recovery_key.is_some() {
@@ -56,8 +57,9 @@ pub(crate) fn check_can_open(
     if cmd.recovery_key == Some(*key) {
         return Err(Refusal::BadKey);
     }
-    let funded = state.accounts.rows.find(&AccountId::of_key(&state.cluster_id, key)).is_some();
-    if !funded && state.requires_membership() {
+    let id = AccountId::of_key(&state.cluster_id, key);
+    let funded = state.accounts.rows.find(&id).is_some();
+    if (!funded || state.reserve.is_unadmitted(&id)) && state.requires_membership() {
         Err(Refusal::NetworkClosed)
     } else if funded || state.administration.policy().minimum_balance.is_zero() {
         Ok(funded)

@@ -6,6 +6,7 @@
 
 mod access;
 mod arrays;
+mod beacon;
 pub(crate) mod blocks;
 mod catalog;
 mod disputes;
@@ -13,6 +14,7 @@ mod encryption;
 mod orders;
 mod pools;
 mod records;
+mod reserve;
 mod steps;
 mod storage;
 pub(crate) mod typed;

@@ -6,6 +6,7 @@ use crate::{
     economy::Economy,
     ids::{Hash, Key, NodeId, hex},
     money::Money,
+    reserve::backing::Backing,
     rows::{accounts::Limits, blocks::BlockPolicy, ledger::promised},
 };
 use matrixai_proto::{decode_strict, v1};
@@ -100,6 +101,8 @@ pub struct Genesis {
     pub tolerates: u32,
     /// The time between a learner's promotion and its first vote while that number is above 0, in seconds.
     pub voter_notice_s: u32,
+    /// The token and the reserve contract, if the network is backed.
+    pub backing: Option<Backing>,
 }
 
 /// The reason that bytes are not a valid genesis for this version.
@@ -179,6 +182,7 @@ impl Genesis {
             stake: money_or_zero("stake", &wire.stake)?,
             tolerates: wire.tolerates,
             voter_notice_s: wire.voter_notice_s.unwrap_or(VOTER_NOTICE_S_DEFAULT),
+            backing: wire.backing.as_ref().map(Backing::read).transpose()?,
         };
         genesis.check()?;
         Ok(genesis)
@@ -229,6 +233,7 @@ impl Genesis {
                 ),
             ));
         }
+        self.backing.iter().try_for_each(|backing| backing.check_network(self))?;
         self.limits.check().map_err(|refusal| field("limits", refusal))?;
         let faucet = !self.faucet_daily.is_zero() || !self.faucet_total.is_zero();
         if faucet && !self.test_network {

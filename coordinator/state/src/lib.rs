@@ -25,6 +25,7 @@
 //! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
 //!   machine's assignment from the state.
 //! - `records/` moves what has ended out of the state, and `budgets.rs` limits what enters it.
+//! - `reserve.rs` ties a backed network's money to its reserve contract on an EVM chain.
 //! - `expiry.rs` handles timers, and `invariants.rs` checks the state's invariants.
 //!
 //! # Imports
@@ -95,6 +96,7 @@ pub mod power;
 pub mod records;
 mod registry;
 pub mod reliability;
+pub mod reserve;
 pub mod rewards;
 pub mod roots;
 mod rows;

@@ -23,6 +23,7 @@ use crate::{
     genesis::{NODES_MAX, TEXT_BYTES_MAX},
     ids::{Key, NodeId},
     outcome::{Detail, Outcome, Refusal},
+    reserve::reports,
     rows::accounts::KeyOwner,
     rules,
     state::State,
@@ -161,7 +162,8 @@ pub(crate) fn check_remove(state: &State, node: NodeId) -> Result<(), Refusal> {
     match row.status {
         NodeMembership::Voter if state.voters().count() == 1 => Err(Refusal::LastVoter),
         NodeMembership::Voter => {
-            tolerance::check_voters(state.voters().count().saturating_sub(1), state.tolerates())
+            tolerance::check_voters(state.voters().count().saturating_sub(1), state.tolerates())?;
+            if state.would_strand_reserve(&[node]) { Err(Refusal::SignerNeeded) } else { Ok(()) }
         }
         NodeMembership::Learner => Ok(()),
         NodeMembership::Removed => Err(Refusal::NodeRemoved),
@@ -189,6 +191,7 @@ pub(crate) fn set_status(
     ctx.event(kind, subject(node), text);
     stalls::update(state, ctx);
     replacement::complete(state, ctx);
+    reports::advance(state, ctx);
 }
 
 /// Checks that a node may change to these addresses.

@@ -23,11 +23,19 @@ pub enum InjectedBug {
     SnapshotForgetsEnvelopes,
     /// A machine loses its tasks as soon as it is unreachable, whatever their jobs allow.
     OutageEndsTasks,
+    /// One voter's report of the chain is enough to apply an event of the reserve contract.
+    QuorumOfOne,
+    /// A late report of a sweep that is already applied credits it again.
+    EventCreditedTwice,
+    /// A restored ledger does not wait for the signatures of the lost time to expire.
+    RestoreDoesNotWait,
+    /// The reserve contract's signers stay as they are when the coordinators change.
+    SignersIgnoreMembership,
 }
 
 impl InjectedBug {
     /// All bugs that can be injected.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 12] = [
         Self::TimeRunsBack,
         Self::AttemptUnchecked,
         Self::LateReportTaken,
@@ -36,6 +44,10 @@ impl InjectedBug {
         Self::RefusalKeepsMoney,
         Self::SnapshotForgetsEnvelopes,
         Self::OutageEndsTasks,
+        Self::QuorumOfOne,
+        Self::EventCreditedTwice,
+        Self::RestoreDoesNotWait,
+        Self::SignersIgnoreMembership,
     ];
 
     /// Returns the bug's name.
@@ -49,6 +61,10 @@ impl InjectedBug {
             Self::RefusalKeepsMoney => "refusal-keeps-money",
             Self::SnapshotForgetsEnvelopes => "snapshot-forgets-envelopes",
             Self::OutageEndsTasks => "outage-ends-tasks",
+            Self::QuorumOfOne => "quorum-of-one",
+            Self::EventCreditedTwice => "event-credited-twice",
+            Self::RestoreDoesNotWait => "restore-does-not-wait",
+            Self::SignersIgnoreMembership => "signers-ignore-membership",
         }
     }
 }

@@ -9,6 +9,7 @@
 
 mod disputes;
 mod reruns;
+mod reserve;
 mod snapshots;
 pub(crate) mod steps;
 mod templates;

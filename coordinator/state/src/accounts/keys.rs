@@ -14,6 +14,7 @@ use crate::{
     invariants::ensure,
     limits,
     outcome::{Detail, Outcome, Refusal},
+    reserve::automatic,
     rows::accounts::{AccountRole, KeyChanges, KeyOwner},
     state::State,
 };
@@ -41,7 +42,7 @@ pub(crate) fn rotate(
         .accounts
         .key_changes
         .insert(account, KeyChanges { rotated: changes.rotated.saturating_add(1), ..changes });
-    replace(state, account, cmd.new_key);
+    replace(state, ctx, account, cmd.new_key);
     ctx.keep_envelope(account.0, false);
     ctx.event("account.rotated", account, format!("Account {account} rotated its key."));
     Outcome::DONE
@@ -88,7 +89,11 @@ pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount
         .accounts
         .key_changes
         .insert(cmd.account, KeyChanges { recovered, recovered_by: Some(ctx.key), ..changes });
-    replace(state, cmd.account, cmd.new_key);
+    replace(state, ctx, cmd.account, cmd.new_key);
+    // A thief's payout account would go on receiving money that can leave the network.
+    if state.is_backed() && state.payout(cmd.account).is_some() {
+        set_payout(state, ctx, cmd.account, &SetPayout { to: None });
+    }
     ctx.keep_envelope(cmd.account.0, false);
     if let (Some(key), Some(row)) = (cmd.recovery_key, state.accounts.rows.get_mut(&cmd.account)) {
         row.recovery_key = Some(Box::new(key));
@@ -211,7 +216,9 @@ fn check_new_key(
     if changed >= KEY_CHANGES_MAX { Err(Refusal::TooManyKeys) } else { Ok(()) }
 }
 
-fn replace(state: &mut State, account: AccountId, new_key: Key) {
+/// Replaces an account's key. Its automatic withdrawals end, because a thief of the old key may have set them.
+fn replace(state: &mut State, ctx: &mut Context, account: AccountId, new_key: Key) {
+    automatic::end(state, ctx, account, "its key has changed");
     let place = state.accounts.rows.find(&account).expect("the caller has looked the account up");
     let row = state.accounts.rows.at_mut(place).expect("the caller has looked the account up");
     if let Some(old) = row.key.replace(new_key) {

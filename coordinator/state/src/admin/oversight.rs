@@ -44,8 +44,11 @@ pub(super) fn suspend(state: &mut State, ctx: &mut Context, account: AccountId, 
 /// Creates accounts without keys, which the holders of the keys can then claim.
 pub(super) fn admit(state: &mut State, ctx: &mut Context, accounts: &[AccountId]) {
     for account in accounts {
-        if !state.accounts.contains(account) {
+        let is_new = !state.accounts.contains(account);
+        if is_new {
             state.accounts.open(AccountRow::new(*account, None, AccountRole::User, ctx.now_ms));
+        }
+        if is_new || state.reserve.admit(account) {
             let text = format!("The administrators have admitted account {account}.");
             ctx.event("account.admitted", *account, text);
         }

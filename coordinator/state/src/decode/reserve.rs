@@ -3,21 +3,30 @@
 //! Only the lengths of an event's fields are checked. The ledger must accept whatever the contract can
 //! emit, because one refused event would block all later ones.
 
-use super::{
-    array, malformed,
-    values::{money, optional_money},
-};
+use super::values::{money, optional_money};
 use crate::{
     command::reserve::{ReportChain, ReserveCommand, SignReserve, SignedSubject},
     genesis::NODES_MAX,
     ids::AccountId,
-    outcome::Refusal,
+    outcome::{Detail, Refusal},
     reserve::limits::{EVENTS_PER_REPORT_MAX, SIGNATURES_PER_COMMAND_MAX},
     rows::reserve::{
         AutomaticTerms, ChainEvent, ChainEventKind, Observation, Signature, SignerSet, Terms,
     },
 };
-use matrixai_proto::v1::{self, reserve_event::Kind, reserve_signature::Subject};
+use matrixai_proto::{
+    convert,
+    v1::{self, reserve_event::Kind, reserve_signature::Subject},
+};
+use std::fmt::Display;
+
+fn malformed(reason: impl Display) -> Refusal {
+    Refusal::Malformed(Detail::new(reason))
+}
+
+fn array<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N], Refusal> {
+    Ok(convert::bytes(name, bytes)?)
+}
 
 pub(super) fn withdraw(c: &v1::WithdrawTokens) -> Result<ReserveCommand, Refusal> {
     Ok(ReserveCommand::Withdraw {

@@ -1,7 +1,9 @@
 //! The money supply: the faucet, epoch emissions, issuance and redemption by administrators, burned
 //! fees, voluntary burning, and payments from the budgets.
 //!
-//! minted = from the faucet + emitted + issued, and burned = redeemed + burned fees + burned by accounts. The emission is a formula of the epoch (`economy.rs`) and the other sources have limits in the genesis, so the total supply stays below [`Money::MAX`].
+//! minted = from the faucet + emitted + issued + pay-ins + refunded withdrawals, and burned = redeemed +
+//! withdrawals + burned fees + burned by accounts. The emission is a formula of the epoch (`economy.rs`) and
+//! the other sources have limits, so the total supply stays below [`Money::MAX`].
 
 pub use crate::rows::ledger::{Budget, ExternalRow, MonetaryOperation, Supply};
 
@@ -196,7 +198,9 @@ pub(super) fn burn_held(
 /// Checks that all minted money has a known origin and is within the limits of the genesis.
 pub(crate) fn check_supply(state: &State) -> Result<(), String> {
     let Supply { from_faucet, emitted, issued, redeemed } = *state.head.supply();
-    let accounted = from_faucet.checked_add(emitted).and_then(|sum| sum.checked_add(issued));
+    let (from_reserve, _) = state.reserve.totals();
+    let accounted =
+        [emitted, issued, from_reserve].into_iter().try_fold(from_faucet, Money::checked_add);
     ensure(accounted == Some(state.minted()), || {
         format!("{} minted, {accounted:?} of known origin", state.minted())
     })?;

@@ -65,13 +65,16 @@ pub(super) fn on_announced(state: &mut State, ctx: &mut Context, node: NodeId) {
     }
 }
 
-/// Returns the voters whose successors vote, provided that the cluster's tolerance can spare them.
+/// Returns the voters whose successors vote, provided that the cluster's tolerance and the reserve
+/// contract can spare them.
 pub(crate) fn leaving(state: &State) -> Vec<NodeId> {
     let is_voter = |node: NodeId| state.voters().any(|row| row.id == node);
     let replaced = state.nodes.replacements.iter().filter(|(new, _)| is_voter(**new));
     let leaving: Vec<NodeId> = replaced.map(|(_, old)| *old).filter(|old| is_voter(*old)).collect();
     let staying = state.voters().count().saturating_sub(leaving.len());
-    if tolerance::check_voters(staying, state.tolerates()).is_ok() { leaving } else { Vec::new() }
+    let can_spare = tolerance::check_voters(staying, state.tolerates()).is_ok()
+        && (leaving.is_empty() || !state.would_strand_reserve(&leaving));
+    if can_spare { leaving } else { Vec::new() }
 }
 
 /// Removes the voters whose successors have taken over. Removing a successor cancels its replacement.

@@ -10,6 +10,7 @@ use crate::{
     genesis::TOLERANT_THRESHOLD_MIN,
     ids::{AccountId, Key, NodeId},
     outcome::{Detail, Refusal},
+    reserve::reports,
     rows::{nodes::NodeMembership, time::Timer},
     state::State,
 };
@@ -89,6 +90,7 @@ pub(crate) fn raise(state: &mut State, ctx: &mut Context, tolerates: u32) {
             "The number of dishonest coordinators that the cluster tolerates is now {tolerates}."
         ),
     );
+    reports::advance(state, ctx);
 }
 
 /// Promotes a learner, after the notice if the cluster needs one.

@@ -2,14 +2,17 @@
 //! apply the same log.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
+pub mod chain;
 pub mod language;
 pub mod records;
 mod usage;
 
+use chain::TestChain;
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{beacon, sha256, vrf};
+use matrixai_protocol::{sha256, vrf};
 use matrixai_state::{
     Applied, EnvelopeResult, Outcome, State,
+    beacon::BeaconVoter,
     blocks::{BlockFindings, hasher::BlockHasher},
     ids::{AccountId, JobId, MachineId, NodeId},
     snapshot,
@@ -44,6 +47,8 @@ pub struct TestGenesis {
     pub measures: bool,
     /// The deposit per offered machine, in minor units.
     pub stake: u128,
+    /// The reserve contract. A backed network tolerates one dishonest voter, and promotes without notice.
+    pub backing: Option<v1::Backing>,
 }
 
 impl Default for TestGenesis {
@@ -65,6 +70,7 @@ impl Default for TestGenesis {
             on_disagreement: String::new(),
             measures: false,
             stake: 0,
+            backing: None,
         }
     }
 }
@@ -97,8 +103,9 @@ impl TestGenesis {
             epoch_beats: self.epoch_beats,
             created_ms: START_MS,
             admin_threshold: self.admin_threshold,
-            tolerates: 0,
-            voter_notice_s: None,
+            tolerates: self.backing.is_some().into(),
+            voter_notice_s: self.backing.as_ref().map(|_| 0),
+            backing: self.backing.clone(),
             limits: (self.limits != v1::Limits::default()).then_some(self.limits),
             minimum_balance: if self.minimum_balance == 0 {
                 String::new()
@@ -117,6 +124,11 @@ impl TestGenesis {
 /// Returns the seed of a test coordinator's private key.
 pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
+}
+
+/// Returns a coordinator's secrets for the beacon.
+pub fn beacon_voter(id: u64) -> BeaconVoter {
+    BeaconVoter::new(NodeId(id), node_seed(id))
 }
 
 /// Returns the public key for a name. Nodes (`n1`, `n2`, …) have real keys because they prove
@@ -180,6 +192,7 @@ pub struct World {
     /// Whether entries skip the replicas and the checks, which a long run cannot afford after each one.
     pub is_fast: bool,
     statements: Statements,
+    pub chain: TestChain,
 }
 
 impl World {
@@ -202,6 +215,7 @@ impl World {
             retires_at_once: false,
             is_fast: false,
             statements: Statements::default(),
+            chain: TestChain::default(),
             state,
             twin,
             #[cfg(feature = "measure")]
@@ -233,6 +247,7 @@ impl World {
             records: self.records.clone(),
             proofs: self.proofs.clone(),
             statements: self.statements.clone(),
+            chain: self.chain.clone(),
             ..*self
         }
     }
@@ -463,16 +478,22 @@ impl World {
 
     /// Builds the next round of the randomness beacon from the shares of these coordinators.
     pub fn beat_of(&self, nodes: &[u64]) -> Kind {
-        let (number, r) = self.state.beacon();
-        let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
-        let shares = nodes
-            .iter()
-            .map(|node| v1::BeatShare {
-                node: *node,
-                proof: vrf::prove(&node_seed(*node), &alpha).to_vec(),
-            })
-            .collect();
-        Kind::Beat(v1::Beat { number: number + 1, shares })
+        let share = |node: &u64| {
+            let proof = beacon_voter(*node).prove(&self.state)?;
+            Some(v1::BeatShare { node: *node, proof: proof.to_vec() })
+        };
+        let shares = nodes.iter().filter_map(share).collect();
+        Kind::Beat(v1::Beat { number: self.state.beacon().0 + 1, shares })
+    }
+
+    /// Lets these voters deal, in this order, until the beacon has a key for the current voters.
+    pub fn generate_beacon_key(&mut self, nodes: &[u64]) {
+        for node in nodes {
+            if let step @ Some(_) = beacon_voter(*node).dealing(&self.state) {
+                let update = Kind::UpdateBeacon(v1::UpdateBeacon { step });
+                assert_eq!(self.submit_one(&format!("n{node}"), update), Outcome::DONE);
+            }
+        }
     }
 
     /// Advances the clock by a second and applies a round of the randomness beacon.
@@ -485,6 +506,9 @@ impl World {
     fn next_beat(&mut self) -> (String, Kind) {
         self.now_ms += 1_000;
         let nodes: Vec<u64> = self.state.voters().map(|node| node.id.0).collect();
+        if self.state.beacon_threshold().is_none() {
+            self.generate_beacon_key(&nodes);
+        }
         // The sender is a current voter, because the first node may have been removed.
         (format!("n{}", nodes[0]), self.beat_of(&nodes))
     }

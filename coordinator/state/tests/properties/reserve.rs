@@ -2,7 +2,7 @@
 
 use super::{TestEvent, apply_step, submission};
 use crate::common::{
-    World,
+    World, campaign_size,
     chain::TOKEN_UNIT,
     language::{self, run_lines},
 };
@@ -82,7 +82,7 @@ fn advance(world: &mut World, at: Index, voids: bool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: campaign_size(12, 1_000) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_reserve_covers_all_money_exactly(events in vec(event(), 10..60)) {
