@@ -31,21 +31,7 @@ impl Accounts for AccountsService {
         request: Request<GetAccountRequest>,
     ) -> Result<Response<Account>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let named = request.into_inner().account;
-        let id = account_id(&state, &named)?;
-        let row = state.account(id).ok_or_else(|| convert::unknown("account", &id))?;
-        let (status, member) =
-            match Key::try_from(named).ok().and_then(|key| state.delegated_key(&key)) {
-                None => ("", None),
-                Some(KeyStatus::Valid(member)) => ("valid", Some(member)),
-                Some(KeyStatus::Expired(member)) => ("expired", Some(member)),
-                Some(KeyStatus::Revoked) => ("revoked", None),
-            };
-        Ok(Response::new(Account {
-            key_status: status.to_owned(),
-            member: member.map(|member| self::member(&state, member)),
-            ..convert::account(&state, row)
-        }))
+        account(&state, &request.into_inner().account).map(Response::new)
     }
 
     async fn list_accounts(
@@ -162,6 +148,25 @@ pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Statu
             .and_then(|_| state.account_of_key(&key))
             .ok_or_else(|| Status::not_found("no account has this key")),
     }
+}
+
+/// Describes the account that an id or a key names. For a delegated key, the result also has the key's
+/// status and its member.
+pub(super) fn account(state: &State, named: &[u8]) -> Result<Account, Status> {
+    let id = account_id(state, named)?;
+    let row = state.account(id).ok_or_else(|| convert::unknown("account", &id))?;
+    let (status, delegate) =
+        match Key::try_from(named).ok().and_then(|key| state.delegated_key(&key)) {
+            None => ("", None),
+            Some(KeyStatus::Valid(member)) => ("valid", Some(member)),
+            Some(KeyStatus::Expired(member)) => ("expired", Some(member)),
+            Some(KeyStatus::Revoked) => ("revoked", None),
+        };
+    Ok(Account {
+        key_status: status.to_owned(),
+        member: delegate.map(|delegate| member(state, delegate)),
+        ..convert::account(state, row)
+    })
 }
 
 pub(super) fn known_account(state: &State, named: &[u8]) -> Result<AccountId, Status> {

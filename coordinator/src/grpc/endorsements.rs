@@ -127,8 +127,7 @@ fn answer(
     let reader = || records.ok_or_else(|| Status::internal("the query needs the records"));
     Ok(match query {
         Kind::Account(account) => {
-            let row = accounts::account_id(state, account).ok().and_then(|id| state.account(id));
-            row.map(|row| convert::account(state, row).encode_to_vec())
+            accounts::account(state, account).ok().map(|account| account.encode_to_vec())
         }
         Kind::Offers(v1::OffersQuery { all, owner }) => {
             let request =
