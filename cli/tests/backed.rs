@@ -20,7 +20,6 @@ use std::{
 
 const TRAIN: &str = "train --model model.gguf --data data.jsonl --steps 3 --batch 4 --seed 5 \
                      --sync step --machines 2 --out adapter --yes";
-/// The pay for such a small fine-tune is tiny, and must still exceed the fee.
 const WITHDRAWAL_FEE: &str = "0.000002";
 
 fn mai(amount: &str) -> i128 {
@@ -63,9 +62,25 @@ fn a_newcomer_pays_in(backed: &Backed) {
     assert_eq!((&credited["credited"], &credited["open"]), (&json!("99.9"), &json!(true)));
 }
 
+fn a_delegated_key_sees_the_address_and_cannot_withdraw(backed: &Backed) {
+    backed.run("buyer.key", "access add ci --role admin --out ci.key");
+    let address = |key| backed.run(key, "account pay-in")["address"].clone();
+    assert_eq!(address("ci.key"), address("buyer.key"));
+    let line = format!("account withdraw 5 {} --dry-run", empty_wallet(backed, "ci.wallet"));
+    assert_eq!(failure(backed, "ci.key", &line)["error"]["code"], "beyond_role");
+}
+
 /// Returns the key of the provider that has earned the most, once all earnings are unlocked.
 fn the_buyer_pays_for_a_verified_fine_tune(backed: &mut Backed) -> String {
     backed.cluster.add_workers(&["0.4"; 3]);
+    // At the usual prices, the pay for such a small job would not cover a withdrawal's fee.
+    let offers = backed.cluster.run(&["offer", "list"]);
+    for (index, worker) in backed.cluster.workers.iter().enumerate() {
+        let mut offers = offers.as_array().unwrap().iter();
+        let offer = offers.find(|of| of["machine"] == worker.text("machine")).unwrap();
+        let line = format!("offer amend {} --price 100", text(&offer["offer"]));
+        backed.run(&format!("trainer-{}.key", index + 1), &line);
+    }
     let home = backed.cluster.home.path();
     fs::write(home.join("model.gguf"), random_model(1)).unwrap();
     fs::write(home.join("data.jsonl"), "{\"text\": \"one two three four five\"}\n".repeat(50))
@@ -126,6 +141,7 @@ fn tokens_pay_for_a_fine_tune_and_its_provider_withdraws_them() {
     backed.start_sender();
     a_newcomer_pays_in(&backed);
     assert_eq!(failure(&backed, "buyer.key", "faucet")["error"]["code"], "no_faucet");
+    a_delegated_key_sees_the_address_and_cannot_withdraw(&backed);
     backed.cluster.decide(&["admin", "minimum", "0"]);
     let provider = the_buyer_pays_for_a_verified_fine_tune(&mut backed);
 

@@ -286,7 +286,7 @@ impl Cluster {
     ) {
         let campaigns = std::cell::Cell::new(0);
         let publish = |units: usize| {
-            self.run(&[
+            let proposed = self.run(&[
                 "drill",
                 "publish",
                 kernel,
@@ -296,6 +296,11 @@ impl Cluster {
                 "--key",
                 "operator.key",
             ]);
+            // A cluster that tolerates a dishonest coordinator has a second administrator.
+            if proposed["result"] == "open" {
+                let proposal = proposed["proposal"].as_str().unwrap();
+                self.run(&["admin", "approve", proposal, "--key", "second.key"]);
+            }
         };
         if condition(self) {
             return;

@@ -244,7 +244,14 @@ impl Client {
 
     /// Returns the account whose own key this is.
     async fn owned_account(&self, signer: &Signer) -> Result<v1::Account> {
-        let account = self.confirmed_account(&signer.public_key()).await?;
+        let account = self.confirmed_account(&signer.public_key()).await.map_err(|error| {
+            match error.name() {
+                "not_found" => Error::refused("this key has no open account")
+                    .with_hint(": `account pay-in` opens one, and --key selects another key")
+                    .named("unknown_signer"),
+                _ => error,
+            }
+        })?;
         if account.member.is_some() || !account.key_status.is_empty() {
             return Err(Error::refused("a delegated key cannot withdraw")
                 .with_hint(": give the account's own key with --key")
