@@ -22,6 +22,7 @@ pub mod bootstrap;
 mod bucket;
 mod bucket_files;
 pub mod certification;
+mod chain_link;
 pub mod clock;
 mod comparison;
 mod config;

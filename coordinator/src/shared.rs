@@ -12,6 +12,7 @@ use crate::{
     artifacts::ArtifactStore,
     blocks::BlockStart,
     bootstrap::BootstrapKey,
+    chain_link::ChainLink,
     config::Config,
     data_dir::DataDir,
     directory::Directory,
@@ -27,7 +28,6 @@ use crate::{
     records::{Reader, RecordStore},
     relay::Relay,
     replies::CONSISTENCY,
-    reserve::ChainLink,
     snapshots::SnapshotStore,
     submission::Waiter,
     telemetry::Metrics,
@@ -158,7 +158,7 @@ impl Shared {
         let new_key_limiter = NewKeyLimiter::new(&config.strangers);
         let aggregator =
             Aggregator::new(data_dir.gradients(), Arc::clone(&metrics), data_dir.signer());
-        let chain = ChainLink::new(&signer);
+        let chain = ChainLink::new(&signer, config.chain.poll_interval());
         Self(Arc::new(Inner {
             config,
             data_dir,

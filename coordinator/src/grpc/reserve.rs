@@ -4,7 +4,7 @@
 //! and the contract verifies the signatures.
 
 use super::{convert, market::query_blocking};
-use crate::{reserve::pay_ins, shared::Shared};
+use crate::shared::Shared;
 use matrixai_proto::v1::{
     GetPayInReply, GetPayInRequest, GetReserveReply, GetReserveRequest, ListNewcomersReply,
     ListNewcomersRequest, ListWithdrawalsReply, ListWithdrawalsRequest, reserve_server::Reserve,
@@ -46,7 +46,7 @@ impl Reserve for ReserveService {
     ) -> Result<Response<GetPayInReply>, Status> {
         let state = self.backed_view(request.metadata()).await?;
         let account = AccountId(convert::id("account", &request.into_inner().account)?);
-        Ok(Response::new(pay_ins::pending(&self.shared, &state, account).await))
+        Ok(Response::new(self.shared.chain().pending_pay_in(&state, account).await))
     }
 
     async fn list_newcomers(
@@ -54,7 +54,7 @@ impl Reserve for ReserveService {
         request: Request<ListNewcomersRequest>,
     ) -> Result<Response<ListNewcomersReply>, Status> {
         let state = self.backed_view(request.metadata()).await?;
-        let newcomers = self.shared.chain().pay_ins.newcomers(&state);
+        let newcomers = self.shared.chain().newcomers(&state);
         let accounts = newcomers.iter().map(|account| account.0.to_vec()).collect();
         Ok(Response::new(ListNewcomersReply { accounts }))
     }

@@ -2,8 +2,14 @@
 //!
 //! Learners read the chain too, so that their operators notice a faulty node before they vote.
 
-use super::{Problem, ProblemLog, Voter, applied, detached, submit};
-use crate::shared::Shared;
+use super::{
+    problems::{Problem, ProblemLog},
+    voter::{Voter, submit},
+};
+use crate::{
+    chain_link::{applied, detached::detached},
+    shared::Shared,
+};
 use matrixai_chain::{Applied, Follower, Reading};
 use matrixai_proto::v1::{self, command::Kind};
 use std::time::Duration;
@@ -31,10 +37,7 @@ pub(super) async fn run(shared: &Shared, voter: Voter, backing: &v1::Backing) {
         let reading = reading.ok();
         let observation = reading.as_ref().map(|reading| &reading.observation);
         let events = reading.as_ref().map_or(&[][..], |reading| &reading.events);
-        shared.chain().status.send_modify(|status| {
-            status.is_readable = observation.is_some();
-            status.observation = observation.or(status.observation.as_ref()).copied();
-        });
+        shared.chain().record_reading(observation.copied());
 
         // A report without a reading still announces this coordinator's era and its signer.
         let state = views.borrow().clone();

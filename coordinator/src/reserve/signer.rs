@@ -4,7 +4,10 @@
 //! could otherwise influence: the state is certified, the expiry is near by this coordinator's own clock, and the
 //! signatures from before a restore have expired according to its own chain node.
 
-use super::{Problem, ProblemLog, Voter, submit};
+use super::{
+    problems::{Problem, ProblemLog},
+    voter::{Voter, submit},
+};
 use crate::{clock, shared::Shared};
 use matrixai_chain::{Address, ChainKey, Domain, Message, Signers, Withdrawal};
 use matrixai_proto::v1::{self, command::Kind};

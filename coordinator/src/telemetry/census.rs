@@ -95,7 +95,7 @@ impl Census {
 
 /// A set of metrics whose help texts all explain how to aggregate them.
 #[derive(Default)]
-pub(super) struct Replicated(MetricsPage);
+pub(super) struct Replicated(pub(super) MetricsPage);
 
 impl Replicated {
     pub(super) fn one(&mut self, name: &str, help: &str, value: f64) {
@@ -121,7 +121,6 @@ fn count(state: &State) -> MetricsPage {
     let mut sheet = Replicated::default();
     roots(state, &mut sheet);
     money(state, &mut sheet);
-    super::reserve::replicated(state, &mut sheet);
     market(state, &mut sheet);
     machines(state, &mut sheet);
     jobs(state, &mut sheet);

@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 /// The number of the oldest open withdrawals among which overdue ones are looked for.
 const SCANNED_MAX: u32 = 1_000;
 
-/// Adds the metrics that follow from the replicated state.
-pub(super) fn replicated(state: &State, sheet: &mut Replicated) {
+/// Returns the metrics that follow from the replicated state.
+pub(super) fn replicated(state: &State) -> MetricsPage {
+    let mut sheet = Replicated::default();
     let reserve = state.reserve_reply().unwrap_or_default();
     let help = "1 if the network is backed by a token";
     sheet.one("matrixai_reserve_backed", help, state.is_backed().into());
@@ -56,6 +57,7 @@ pub(super) fn replicated(state: &State, sheet: &mut Replicated) {
         "1 if a pending proposal would add a signer that is not a voter",
         is_foreign.into(),
     );
+    sheet.0
 }
 
 /// Adds the metrics of this coordinator's own chain node.

@@ -88,6 +88,7 @@ fn write(shared: &Shared, census: &mut Census) -> Result<String, String> {
     page.push_str(own.text());
     if let Ok(state) = shared.stale_view() {
         page.push_str(census.of(&state).text());
+        page.push_str(super::reserve::replicated(&state).text());
     }
     Ok(page)
 }

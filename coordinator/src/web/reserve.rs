@@ -1,7 +1,7 @@
 //! The JSON API's routes for a backed network.
 
 use super::api::{id_of, respond};
-use crate::{reserve::pay_ins, shared::Shared};
+use crate::shared::Shared;
 use actix_web::{
     HttpResponse,
     web::{Data, Path, Query},
@@ -50,7 +50,7 @@ pub(super) async fn pay_in(shared: Data<Shared>, id: Path<String>) -> HttpRespon
         return response;
     }
     let pending = match shared.stale_view().ok().zip(id_of(&id)) {
-        Some((state, id)) => Some((id, pay_ins::pending(&shared, &state, AccountId(id)).await)),
+        Some((state, id)) => Some((id, shared.chain().pending_pay_in(&state, AccountId(id)).await)),
         None => None,
     };
     respond(&shared, |state| {

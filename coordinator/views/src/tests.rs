@@ -152,7 +152,7 @@ fn machines_keep_their_fields() {
 fn accounts_and_the_market_keep_their_fields() {
     has(
         &account(&v1::Account::default()),
-        "id account key role balance held locked created_ms recovery_key payout suspended key_status member",
+        "id account key role balance held locked debt created_ms recovery_key payout suspended key_status member",
     );
     has(
         &offer(&v1::Offer::default()),

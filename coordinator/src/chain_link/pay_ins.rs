@@ -4,8 +4,8 @@
 //! therefore cached, and the rate and the number of concurrent lookups are limited, so that callers cannot use up the
 //! node that this coordinator needs for its reports.
 
-use super::{applied, detached};
-use crate::{config::UnknownKeyLimits, new_keys::TokenBucket, shared::Shared};
+use super::detached::detached;
+use crate::{config::UnknownKeyLimits, new_keys::TokenBucket};
 use matrixai_chain::ChainError;
 use matrixai_proto::v1::GetPayInReply;
 use matrixai_state::{State, ids::AccountId};
@@ -26,12 +26,12 @@ const CACHED_MAX: usize = 1_024;
 const NEWCOMERS_MAX: usize = 4_096;
 
 // The replies do not quote the node's errors, which name its host.
-const UNREADABLE: &str = "this coordinator cannot read the chain at the moment";
+pub(super) const UNREADABLE: &str = "this coordinator cannot read the chain at the moment";
 const BUSY: &str = "this coordinator is answering too many requests about pay-ins";
 
 /// The cache and the limits of the lookups, and the list of newcomers.
 #[derive(Debug)]
-pub(crate) struct PayIns {
+pub(super) struct PayIns {
     tables: Mutex<Tables>,
     lookups: Arc<Semaphore>,
     begun: Instant,
@@ -70,30 +70,11 @@ struct Rank {
 
 /// The inputs of one lookup that come from the ledger and the settings.
 #[derive(Debug, Clone, Copy)]
-struct Query {
-    account: AccountId,
-    event_count: u64,
-    sweep_min_tokens: u64,
-    cached_for: Duration,
-}
-
-/// Returns an account's pending tokens, or the reason for which they are unknown.
-pub(crate) async fn pending(shared: &Shared, state: &State, account: AccountId) -> GetPayInReply {
-    let (chain, position) = (shared.chain(), applied(state));
-    if state.account(account).is_none() {
-        chain.pay_ins.tables().newcomers.remember(account);
-    }
-    let Some(contract) = chain.contract.get().filter(|_| chain.status().is_readable).cloned()
-    else {
-        return unavailable(UNREADABLE);
-    };
-    let query = Query {
-        account,
-        event_count: position.event_count,
-        sweep_min_tokens: state.backing().map_or(0, |backing| backing.sweep_min_tokens),
-        cached_for: shared.config().chain.poll_interval(),
-    };
-    chain.pay_ins.look_up(query, move || contract.pending_pay_in(&account.0, position)).await
+pub(super) struct Query {
+    pub(super) account: AccountId,
+    pub(super) event_count: u64,
+    pub(super) sweep_min_tokens: u64,
+    pub(super) cached_for: Duration,
 }
 
 impl Default for PayIns {
@@ -109,11 +90,16 @@ impl Default for PayIns {
 
 impl PayIns {
     /// Returns the newcomers, starting with the funded ones, and forgets those whose accounts exist by now.
-    pub(crate) fn newcomers(&self, state: &State) -> Vec<AccountId> {
+    pub(super) fn newcomers(&self, state: &State) -> Vec<AccountId> {
         self.tables().newcomers.list(|account| state.account(account).is_some())
     }
 
-    async fn look_up(
+    pub(super) fn remember_newcomer(&self, account: AccountId) {
+        self.tables().newcomers.remember(account);
+    }
+
+    /// Returns the cached answer, or else that of `ask_node` if the limits allow a lookup.
+    pub(super) async fn look_up(
         self: &Arc<Self>,
         query: Query,
         ask_node: impl FnOnce() -> Result<GetPayInReply, ChainError> + Send + 'static,
@@ -199,7 +185,7 @@ impl Newcomers {
     }
 }
 
-fn unavailable(reason: &str) -> GetPayInReply {
+pub(super) fn unavailable(reason: &str) -> GetPayInReply {
     GetPayInReply { unavailable: reason.to_owned(), ..GetPayInReply::default() }
 }
 
@@ -247,7 +233,7 @@ mod tests {
     async fn empty_addresses_do_not_displace_a_funded_newcomer() {
         let pay_ins = Arc::new(PayIns::default());
         for (number, tokens) in [(0, 5), (1, 4)] {
-            pay_ins.tables().newcomers.remember(account(number));
+            pay_ins.remember_newcomer(account(number));
             pay_ins.look_up(query(number, 0), waiting(tokens)).await;
         }
         let newcomers = &mut pay_ins.tables().newcomers;
