@@ -86,7 +86,8 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
             (Kind::SetPayout(v1::SetPayout { to }), "/account")
         }
         withdrawal_form::ACTION => {
-            (WithdrawalForm::parse(&context.genesis, form)?.command(), "/account#withdrawals")
+            let withdrawal = WithdrawalForm::parse(&context.genesis, form)?;
+            (withdrawal.command(&context.own_id())?, "/account#withdrawals")
         }
         "rent" => {
             // An order for an offer that no longer exists also succeeds, but rents nothing. The

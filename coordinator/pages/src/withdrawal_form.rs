@@ -6,7 +6,7 @@ use crate::{
     problem::{PageError, Result, sentence},
     units,
 };
-use matrixai_chain::{Address, Units};
+use matrixai_chain::{Address, Units, pay_in_address_of};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::money;
 
@@ -54,9 +54,18 @@ impl<'a> WithdrawalForm<'a> {
         Ok(Self { backing, receiver, amount, fees, parts })
     }
 
-    pub(crate) fn command(&self) -> Kind {
+    /// Returns the command with which this account withdraws.
+    ///
+    /// # Errors
+    /// Fails if the receiver is the account's own pay-in address, which its page shows just above the form.
+    pub(crate) fn command(&self, account: &[u8]) -> Result<Kind> {
+        if pay_in_address_of(self.backing, account) == Some(self.receiver) {
+            return Err(PageError::bad_request(
+                "This is your own pay-in address. Enter an address of your wallet or exchange.",
+            ));
+        }
         let (amount, receiver) = (self.amount.to_string(), self.receiver.to_vec());
-        Kind::WithdrawTokens(v1::WithdrawTokens { amount, receiver })
+        Ok(Kind::WithdrawTokens(v1::WithdrawTokens { amount, receiver }))
     }
 
     /// States the fee, the amount that arrives and the waiting time.
