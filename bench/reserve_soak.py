@@ -91,7 +91,10 @@ class Chain:
     def call(self, method: str, *params: object) -> Any:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
         with HTTP.open(urllib.request.Request(self.url, body, {"content-type": "application/json"}), timeout=COMMAND_TIMEOUT_S) as reply:
-            return json.load(reply)["result"]
+            answer = json.load(reply)
+        if "error" in answer:
+            raise RuntimeError(f"{method}: {answer['error']}")
+        return answer["result"]
 
     def block(self, tag: str) -> int:
         return int(self.call("eth_getBlockByNumber", tag, False)["number"], 16)

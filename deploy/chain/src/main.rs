@@ -4,6 +4,7 @@
 
 mod chain;
 mod client;
+mod receipts;
 mod server;
 mod token;
 mod wallet;

@@ -22,6 +22,7 @@ use tokio::sync::RwLock;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::chain::{BLOCK_GAS_LIMIT, CHAIN_ID, Chain};
+use crate::receipts;
 use crate::token;
 use crate::wallet::{Wallet, format_address};
 
@@ -122,7 +123,17 @@ impl Server {
                 .map_err(|error| RpcErr::BadParams(format!("{error:#}")))
         } else {
             let _chain = self.chain.read().await;
-            map_http_requests(&request, self.context.clone()).await
+            let result = map_http_requests(&request, self.context.clone()).await;
+            let first = request.params.as_ref().and_then(|parameters| parameters.first());
+            match (result, request.method.as_str(), first) {
+                (Err(RpcErr::Internal(_)), "eth_getLogs", Some(filter)) => {
+                    receipts::logs(&self.context.storage, filter).await
+                }
+                (Err(RpcErr::Internal(_)), "eth_getTransactionReceipt", Some(hash)) => {
+                    receipts::receipt(&self.context.storage, hash).await
+                }
+                (result, ..) => result,
+            }
         };
         response(request.id, result)
     }
