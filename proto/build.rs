@@ -16,6 +16,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/reserve.proto",
     "matrixai/v1/access.proto",
     "matrixai/v1/admin.proto",
+    "matrixai/v1/beacon.proto",
     "matrixai/v1/blocks.proto",
     "matrixai/v1/pools.proto",
     "matrixai/v1/catalog.proto",

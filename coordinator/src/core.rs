@@ -9,7 +9,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`crate::pending`] | which envelopes form the next entry, and which callers are answered |
-//! | `beacon_rounds` | when the next beacon round is due, and which shares it includes |
+//! | `beacon_rounds` | when the next beacon round is due, which shares it includes, and what this node contributes to the beacon's key |
 //! | `idle` | whether the cluster is idle, so that beacon rounds can be less frequent |
 //! | `blocks` | which block writer elections and blocks this node signs |
 //! | `inclusion` | which envelopes the leader has omitted, and whether to complain about it |
@@ -60,7 +60,7 @@ use matrixai_proto::{
     envelope::KnownKeys,
     v1::{self, LogEntry, PeerStatus, command::Kind},
 };
-use matrixai_state::{Applied, Effect, State, ids::MachineId, rules};
+use matrixai_state::{Applied, Effect, State, beacon::EraReport, ids::MachineId, rules};
 use membership::{Membership, MembershipStep};
 use own::{OwnCommands, Subject};
 use prost::Message as _;
@@ -167,7 +167,7 @@ impl Core {
             membership: Membership::new(me, introduced),
             upgrade: Upgrade::default(),
             links: Vec::new(),
-            beacon_rounds: BeaconRounds::new(me, *signer.seed(), cluster_id, beat_ms),
+            beacon_rounds: BeaconRounds::new(me, *signer.seed(), beat_ms),
             own: OwnCommands::new(signer, cluster_id, boot),
             liveness: Liveness::new(machine_timeout_ms, found_ms),
             dispatch: Dispatch::default(),
@@ -176,6 +176,16 @@ impl Core {
             reviewed_at: None,
             announced_at: None,
         }
+    }
+
+    /// Makes this coordinator take part in generating the beacon's keys, as every real one does. `era`
+    /// is that of its data directory, which is empty until a restore. A harness that supplies the beacon's
+    /// rounds itself does not call this.
+    #[must_use]
+    pub fn maintaining_beacon(mut self, era: &[u8]) -> Self {
+        let era = era.try_into().unwrap_or_default();
+        self.beacon_rounds.era = Some(EraReport { era, nonce: self.own.boot() });
+        self
     }
 
     /// Returns the ledger time that a new entry would get, in milliseconds since the Unix epoch, or
@@ -437,7 +447,7 @@ impl Core {
     fn on_peer_status(&mut self, from: u64, status: PeerStatus, now: u64) {
         self.clock.record_reading(from, status.clock_ms, now);
         self.upgrade.record_version(from, status.rules, now);
-        self.beacon_rounds.record_share(&self.state, from, status.beat, status.share);
+        self.beacon_rounds.record_share(&self.state, from, status.beat, &status.share);
         self.on_overdue(from, status.overdue, now);
         for held in status.sessions {
             if let Ok(id) = <[u8; 20]>::try_from(held.machine.as_slice()) {
@@ -507,6 +517,7 @@ impl Core {
         self.review_inclusion(now, actions);
         self.sync_nodes(now, actions);
         self.announce(now, actions);
+        self.update_beacon(now, actions);
         self.attest(now, actions);
         self.inquire(now, actions);
         self.submit_block_commands(now, actions);

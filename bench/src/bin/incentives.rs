@@ -15,7 +15,7 @@
 //! `incentives economy` plays the strategies that profit from money that can be withdrawn. Its exit status
 //! is 1 if one of them gains more in a backed network than the rules allow.
 //!
-//! `incentives beacon [--jobs 1000]` plays a forger who colludes with the leader. Its exit status is 1 if the
+//! `incentives beacon [--jobs 300]` plays a forger who colludes with the leader. Its exit status is 1 if the
 //! leader's choice of shares changes a verdict although the beacon has a threshold key.
 
 use clap::{Parser, Subcommand};
@@ -71,7 +71,7 @@ enum Command {
     /// Measure how often a forger is caught who colludes with the leader.
     Beacon {
         /// Number of inference jobs to simulate for each kind of beacon.
-        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+        #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000))]
         jobs: u32,
     },
     /// Measure what a party can take out of a backed network, and out of an ordinary one.

@@ -163,10 +163,10 @@ pub(super) fn market() -> Network {
 }
 
 /// One inference job, and the records of its reports.
-struct Batch {
-    job: JobId,
+pub(super) struct Batch {
+    pub(super) job: JobId,
     strategy: InferenceStrategy,
-    cheater: MachineId,
+    pub(super) cheater: MachineId,
     /// The Merkle tree of each report, by its root.
     trees: BTreeMap<Hash, MerkleTree>,
     /// The number of the cheater's answers, and of those among them that are false.
@@ -177,7 +177,7 @@ struct Batch {
 
 impl Batch {
     /// Submits a job, which rents all machines for an hour at the price [`REWARD`].
-    fn submit(network: &mut Network, strategy: InferenceStrategy) -> Self {
+    pub(super) fn submit(network: &mut Network, strategy: InferenceStrategy) -> Self {
         let rent = v1::PlaceOrder {
             machines: MACHINES as u32,
             price_limit: REWARD.to_string(),
@@ -215,6 +215,15 @@ impl Batch {
     /// Runs the job until it is completed or the cheater is convicted. All answers are reported
     /// before the first sample is drawn, so the number of forgeries does not depend on the verdicts.
     fn run(&mut self, network: &mut Network) {
+        self.run_with(network, |_, network| network.beat(true));
+    }
+
+    /// Works like [`Self::run`], with a leader that runs each beacon round through `beat`.
+    pub(super) fn run_with(
+        &mut self,
+        network: &mut Network,
+        mut beat: impl FnMut(&Self, &mut Network),
+    ) {
         for _ in 0..BEATS_MAX {
             while (0..MACHINES).filter(|machine| self.work(network, *machine)).count() > 0 {
                 network.decide_games_against(self.cheater);
@@ -225,7 +234,7 @@ impl Batch {
                     return;
                 }
             }
-            network.beat(true);
+            beat(self, network);
         }
         panic!("the job was not completed within {BEATS_MAX} beacon rounds");
     }
@@ -283,7 +292,7 @@ impl Batch {
         self.strategy_of(machine).answer(self.job, task)
     }
 
-    fn is_false(&self, machine: MachineId, task: u32) -> bool {
+    pub(super) fn is_false(&self, machine: MachineId, task: u32) -> bool {
         self.answer_of(machine, task) != InferenceStrategy::Honest.answer(self.job, task)
     }
 

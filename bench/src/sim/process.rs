@@ -195,7 +195,7 @@ impl Process {
             machine_timeout_ms,
             rules: rules::NEWEST,
         };
-        let core = Core::new(config, view.clone());
+        let core = Core::new(config, view.clone()).maintaining_beacon(&[]);
         let mut process = Self {
             block_tracker: BlockHasher::after(&view),
             found: None,

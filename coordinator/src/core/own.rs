@@ -20,6 +20,8 @@ const ENVELOPES_PER_ENTRY_MAX: usize = 16;
 pub(super) enum Subject {
     /// The command concerns the round of the randomness beacon with this number.
     BeaconRound(u64),
+    /// The command maintains the key or the input of the randomness beacon.
+    BeaconUpdate,
     /// The command reports whether this machine is online.
     Machine(MachineId),
     /// The command attests this coordinator's state root for the epoch with this number, so that
@@ -81,6 +83,11 @@ impl OwnCommands {
     /// Returns this node's public key.
     pub(super) fn key(&self) -> Key {
         self.key
+    }
+
+    /// Returns the random value that distinguishes this process from the node's earlier ones.
+    pub(super) fn boot(&self) -> [u8; 8] {
+        self.boot
     }
 
     /// Returns the node's signer, for values that are signed separately from their envelope.

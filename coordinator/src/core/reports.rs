@@ -129,6 +129,14 @@ impl Core {
         );
     }
 
+    /// Submits this voter's next step in the maintenance of the beacon, until the state records it.
+    pub(super) fn update_beacon(&mut self, now: u64, actions: &mut Vec<Action>) {
+        let Some(stamp) = self.clock.stamp().filter(|_| self.leader != 0) else { return };
+        if let Some(update) = self.beacon_rounds.due_update(&self.state, stamp, now) {
+            self.submit_own(Subject::BeaconUpdate, Kind::UpdateBeacon(update), now, actions);
+        }
+    }
+
     /// Submits one of this node's own commands: directly on the leader, and otherwise by forwarding
     /// it to the leader.
     fn submit_own(&mut self, subject: Subject, kind: Kind, now: u64, actions: &mut Vec<Action>) {

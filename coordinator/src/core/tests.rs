@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod beacon;
 mod liveness;
 mod members;
 mod roots;

@@ -17,6 +17,7 @@ impl State {
             || self.has_blocks()
             || self.open_block().is_some()
             || self.beats.is_awaited()
+            || self.next_beacon_key().is_some()
             || self.arrays.has_leases()
             || self.market.has_rentals_or_backlog()
             || self.online_rows().any(works)

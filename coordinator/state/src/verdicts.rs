@@ -55,8 +55,7 @@ pub use replay_leases::VERIFY_MS_MAX;
 
 /// Samples the segments to replay and elects their verifiers, using the beacon value that follows
 /// the commit.
-pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
-    let r = state.beats.newest().r;
+pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId, r: Hash) {
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     row.state = JobState::Verifying;
     row.challenge_beacon = Some(r);

@@ -2,6 +2,7 @@
 //! compiled once.
 
 mod administration;
+mod beacon;
 mod blocks;
 mod catalog;
 mod chaos;
@@ -19,6 +20,7 @@ mod pools;
 mod properties;
 mod records;
 mod reruns;
+mod reserve;
 mod sellers;
 mod sim;
 mod steps;

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     agreements::{contingent, periods},
     assignments::{Assignment, Task},
+    beacon::ranking::Ranking,
     catalog::royalties,
     command::{
         arrays::Abilities,
@@ -29,6 +30,7 @@ use crate::{
         arrays::expected_ms,
         disputes::Subject,
         machines::MachineRow,
+        time::Beacon,
         verification::{AnswerCheck, ProverStanding},
     },
     state::State,
@@ -68,21 +70,20 @@ struct Candidate {
     was_late: bool,
 }
 
-/// Samples the reports that were waiting for the newest beacon round. A machine's first report
+/// Samples the reports that were waiting for a beacon round. A machine's first report
 /// always has an answer checked, so that a machine that cheats throughout is found in any job.
-pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
+pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId, awaited: Beacon) {
     let (Some(row), Some(array)) = (state.verification(job), state.arrays.rows.get(&job)) else {
         return;
     };
     let (share_e6, memory_bytes) = (row.terms.share_e6, array.spec.memory_bytes);
-    let newest = *state.beats.newest();
-    let due = state.arrays.unsampled.range((job, 0, 0)..=(job, newest.number, u32::MAX));
+    let due = state.arrays.unsampled.range((job, 0, 0)..=(job, awaited.number, u32::MAX));
     for (key, commitment) in due.map(|(key, of)| (*key, *of)).collect::<Vec<_>>() {
         state.arrays.unsampled.remove(&key);
         let standing = state.arrays.provers.get(&(job, MachineId(commitment.prover))).copied();
         if standing != Some(ProverStanding::Rejected) {
-            let tasks = reruns::sample(state, job, &commitment, &newest.r).unwrap_or_else(|| {
-                commitment.sample(&newest.r, share_e6, standing.is_none().into())
+            let tasks = reruns::sample(state, job, &commitment, &awaited.r).unwrap_or_else(|| {
+                commitment.sample(&awaited.r, share_e6, standing.is_none().into())
             });
             for task in tasks {
                 verification::open(
@@ -91,7 +92,7 @@ pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
                     job,
                     (commitment, task),
                     memory_bytes,
-                    newest.r,
+                    awaited.r,
                 );
             }
         }
@@ -398,6 +399,9 @@ fn draw_verifier(
     let best = eligible.clone().map(rank).min()?;
     let preferred: Vec<&Candidate> = eligible.filter(|machine| rank(machine) == best).collect();
     let mut draw = verifier_draw(&check.beacon, number.into(), check.attempt);
+    if let Some(ranking) = Ranking::draw(state, &mut draw) {
+        return preferred.iter().map(|machine| machine.id).min_by_key(|id| ranking.of(*id));
+    }
     preferred.get(draw.below(preferred.len() as u64) as usize).map(|machine| machine.id)
 }
 

@@ -144,11 +144,12 @@ pub(crate) fn on_slot_changed(state: &mut State, ctx: &mut Context, machine: Mac
 /// Samples which of the solo units waiting for this beacon round are checked. If the round produced
 /// no randomness, none is checked, because sampling again would give the leader a second chance to
 /// influence the outcome.
-pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context, randomness: Option<Hash>) {
+pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
     let last = (state.beats.newest().number, MachineId([0xff; 20]), u64::MAX);
     let due = state.drilling.own_draws.range(..=last).take(DRAWN_PER_BEAT_MAX);
     for (key, unit) in due.map(|(key, unit)| (*key, *unit)).collect::<Vec<_>>() {
-        let (_, machine, _) = key;
+        let (round, machine, _) = key;
+        let randomness = state.beats.values_of(round).solo;
         state.drilling.own_draws.remove(&key);
         if let Some(row) = state.drilling.own.get_mut(&machine) {
             if row.waiting >= WAITING_MAX {

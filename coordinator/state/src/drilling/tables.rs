@@ -68,6 +68,11 @@ impl Drilling {
         .min()
     }
 
+    /// Returns the earliest beacon round for which a solo work unit waits.
+    pub(crate) fn first_solo_round(&self) -> Option<u64> {
+        self.own_draws.first().map(|((round, ..), _)| *round)
+    }
+
     /// Whether any benchmark campaign still has work units to assign.
     pub(crate) const fn has_open_campaigns(&self) -> bool {
         !self.drawing.is_empty()

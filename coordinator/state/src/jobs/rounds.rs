@@ -6,7 +6,7 @@ use crate::{
     command::rounds::TaskDone,
     context::Context,
     effect::Cause,
-    ids::{JobId, MachineId},
+    ids::{Hash, JobId, MachineId},
     leases,
     ledger::job_holds,
     money::Money,
@@ -25,8 +25,7 @@ use std::collections::BTreeSet;
 
 /// Seeds a job with the beacon value that follows its match, and asks the members for the initial
 /// model.
-pub(super) fn seed(state: &mut State, ctx: &mut Context, job: JobId) {
-    let r = state.beats.newest().r;
+pub(super) fn seed(state: &mut State, ctx: &mut Context, job: JobId, r: Hash) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     row.state = JobState::Training;
     row.beacon = Some(r);

@@ -10,26 +10,26 @@ use super::{
 use crate::{
     closing::CloseReason,
     context::Context,
-    ids::JobId,
+    ids::{Hash, JobId},
     rows::{
         jobs::{JobState, Member, MemberStatus, Stage},
         steps::{Participant, StepRow},
+        time::Beacon,
     },
     state::State,
 };
 
 /// Advances a step-synchronous job now that a beacon round that it was waiting for has arrived.
-pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
+pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId, awaited: Beacon) {
     if state.jobs.get(&job).is_some_and(|row| row.state == JobState::Seeding) {
-        seed(state, ctx, job);
+        seed(state, ctx, job, awaited.r);
     }
-    election::record_beacon(state, job);
+    election::record_beacon(state, job, awaited);
     advance(state, ctx, job);
 }
 
 /// Starts the training with the beacon value that follows the job's match.
-fn seed(state: &mut State, ctx: &mut Context, job: JobId) {
-    let r = state.beats.newest().r;
+fn seed(state: &mut State, ctx: &mut Context, job: JobId, r: Hash) {
     let Some(aggregator) = aggregator::sample(state, job, &r) else { return };
     let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };
     // The stage never changes, so `round` is always the last agreed checkpoint.

@@ -26,6 +26,8 @@ pub(crate) fn commit(state: &mut State, ctx: &mut Context, job: JobId) {
         job,
         format!("Job {job} is trained; its chain of {} models is committed.", leaves.len()),
     );
+    // An earlier wait that a full round has postponed would draw the sample from a known value.
+    beacon::cancel_waits(state, job);
     let due = state.beats.newest().after_now();
     beacon::wait_for(state, job, due);
 }

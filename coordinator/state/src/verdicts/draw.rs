@@ -10,7 +10,7 @@ use super::{
 };
 use crate::rows::disputes::Side;
 use crate::{
-    beacon,
+    beacon::{self, ranking::Ranking},
     closing::CloseReason,
     command::arrays::Abilities,
     context::Context,
@@ -104,8 +104,8 @@ fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> 
         };
         let tiers = [(true, first), (true, second), (false, first), (false, second)];
         let mut tiers = tiers.into_iter().filter(|(players, _)| !players || state.is_refereed(job));
-        let found =
-            tiers.find_map(|(players, from)| pick(&mut draw, from, |of| prefers(players, of)));
+        let found = tiers
+            .find_map(|(players, from)| pick(state, &mut draw, from, |of| prefers(players, of)));
         let is_hopeless = (accused.is_some() || eliminated > 0 || state.is_in_house(job))
             && !member_may_return(state, job, fits);
         match (found, accused) {
@@ -253,11 +253,21 @@ fn member_may_return(
 }
 
 fn pick(
+    state: &State,
     draw: &mut Draw,
     from: &[Candidate],
     fits: impl Fn(&Candidate) -> bool,
 ) -> Option<Candidate> {
     let fits = |candidate: &&Candidate| fits(candidate);
+    if let Some(ranking) = Ranking::draw(state, draw) {
+        // `fits` looks up tables, so it is evaluated only for a candidate that would take the lead.
+        let rank = |candidate: &Candidate| ranking.of(candidate.machine);
+        let leader = from.iter().fold(None, |leader: Option<(u64, &Candidate)>, candidate| {
+            let leads = leader.is_none_or(|(best, _)| rank(candidate) < best) && fits(&candidate);
+            if leads { Some((rank(candidate), candidate)) } else { leader }
+        });
+        return leader.map(|(_, candidate)| *candidate);
+    }
     from.iter().find(fits)?;
     let sampled = (0..SAMPLES_MAX)
         .find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));
