@@ -45,7 +45,7 @@ OBSERVE_INTERVAL_S = 0.2
 UNKNOWN_OUTCOME = 5
 # The topic of ERC-20's event Transfer(address,address,uint256).
 TRANSFER = "0xddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef"
-LOG_BLOCKS = 500
+LOG_BLOCKS, RECENT_BLOCKS = 500, 60
 FAULTS = {"kill_coordinator": 4, "kill_sender": 3, "reorganise": 3, "kill_all_coordinators": 1}
 # This opener ignores proxies, since every address is on loopback.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -99,10 +99,10 @@ class Chain:
     def block(self, tag: str) -> int:
         return int(self.call("eth_getBlockByNumber", tag, False)["number"], 16)
 
-    def logs(self, address: str, topics: list[str]) -> list[dict[str, Any]]:
-        """Returns a contract's finalised logs."""
+    def logs(self, address: str, topics: list[str], start: int = 1) -> list[dict[str, Any]]:
+        """Returns a contract's finalised logs from the block `start` on."""
         last = self.block("finalized")
-        ranges = ({"fromBlock": hex(first), "toBlock": hex(min(first + LOG_BLOCKS - 1, last))} for first in range(1, last + 1, LOG_BLOCKS))
+        ranges = ({"fromBlock": hex(first), "toBlock": hex(min(first + LOG_BLOCKS - 1, last))} for first in range(start, last + 1, LOG_BLOCKS))
         return [log for blocks in ranges for log in self.call("eth_getLogs", {"address": address, "topics": topics, **blocks})]
 
     def balance(self, address: str) -> int:
@@ -239,7 +239,9 @@ class Soak:
         def is_settled() -> bool:
             if self.chain.block("finalized") < last or any(self.chain.balance(user.address) >= SWEEP_MIN for user in self.users):
                 return False
-            events, reserve = len(self.chain.logs(self.network.contract, [])), self.network.reserve()
+            # Reading all logs would keep the chain node busy, and so delay the last credits.
+            recent = self.chain.logs(self.network.contract, [], max(last - RECENT_BLOCKS, 1))
+            events, reserve = max((int(log["topics"][1], 16) for log in recent), default=0), self.network.reserve()
             return bool(reserve) and len(self.applied_at) > events and not tokens(reserve["withdrawing"])
 
         try:
