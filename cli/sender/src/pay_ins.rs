@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry};
 pub(crate) const COORDINATORS_MAX: usize = 32;
 /// The most accounts, and the most newcomers, that one coordinator can have watched. The oldest are forgotten.
 const ACCOUNTS_MAX: usize = 2_000_000;
-pub(crate) const NEWCOMERS_MAX: usize = 16_384;
+// Unoptimised tests need milliseconds to derive one address.
+pub(crate) const NEWCOMERS_MAX: usize = if cfg!(test) { 256 } else { 16_384 };
 /// The most balances that one round reads because of hints, and the most that it reads for the first time.
 pub(crate) const READS_MAX: usize = 64;
 /// The most receivers that a request for logs names. With more, the sender filters all transfers itself.

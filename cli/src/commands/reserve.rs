@@ -7,30 +7,22 @@ mod guardians;
 mod reconcile;
 mod send;
 mod status;
+mod wallet;
 
 use super::CliContext;
 use crate::{
     args::{PauseArgs, PayerArgs, ReserveCommand},
     keys, output,
 };
-use matrixai_chain::{
-    Address, BlockTag, Call, ChainKey, ChainNode, Domain, Message, Receipt, Reserve,
-};
+use matrixai_chain::{BlockTag, Call, ChainKey, Domain, Message, Reserve};
 use matrixai_client::{Error, Result, ids::IdKind};
 use matrixai_proto::{bounded, envelope, v1};
 use matrixai_sender::chain_error;
 use matrixai_views::{halt_text, tokens_as_mai};
 use serde_json::json;
-use std::{
-    fs,
-    io::{self, Read as _, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
-    path::Path,
-    time::Duration,
-};
+use std::path::Path;
+use wallet::{Payer, create_file, read_file, read_wallet};
 
-/// The time for which a subcommand waits until a block includes its transaction.
-const RECEIPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time for which the signature of a pause is valid.
 const PAUSE_LIFETIME_S: u64 = 3_600;
 const GENESIS_BYTES_MAX: u64 = 1 << 20;
@@ -52,30 +44,6 @@ pub(crate) async fn run(context: &CliContext, subcommand: ReserveCommand) -> Res
         ReserveCommand::Reconcile { wait, spare_accounts, dry_run, yes } => {
             reconcile::run(context, reconcile::Options { wait, spare_accounts, dry_run, yes }).await
         }
-    }
-}
-
-/// A chain node, and the key that pays for transactions.
-struct Payer {
-    node: ChainNode,
-    key: ChainKey,
-}
-
-impl Payer {
-    fn open(args: &PayerArgs) -> Result<Self> {
-        let node = ChainNode::connect(&args.chain_url.0).map_err(chain_error)?;
-        Ok(Self { node, key: read_wallet(&args.wallet)? })
-    }
-
-    /// Sends a transaction, and waits until a block includes it.
-    fn transact(&self, to: Option<Address>, data: Vec<u8>) -> Result<Receipt> {
-        let address = self.key.address();
-        if self.node.ether_balance(address, BlockTag::Latest).map_err(chain_error)? == 0 {
-            let reason = format!("the wallet {address} has no ether to pay for gas");
-            return Err(Error::refused(reason).with_hint(": send it some").named("no_ether"));
-        }
-        output::hint("Waiting until a block includes the transaction.");
-        self.node.transact(&self.key, to, data, RECEIPT_TIMEOUT).map_err(chain_error)
     }
 }
 
@@ -194,40 +162,4 @@ fn backing_of(genesis: &Path) -> Result<v1::Backing> {
         let reason = format!("{} is not the genesis of a backed network", genesis.display());
         Error::refused(reason).with_hint(hint).named("not_backed")
     })
-}
-
-fn read_wallet(file: &Path) -> Result<ChainKey> {
-    let metadata = fs::metadata(file).ok();
-    // Reading a pipe or a device may never end.
-    if metadata.as_ref().is_some_and(|metadata| !metadata.is_file()) {
-        return Err(Error::usage(format!("{} is not a wallet file", file.display())));
-    }
-    let key = ChainKey::read(file).map_err(|error| Error::usage(error.to_string()))?;
-    if metadata.is_some_and(|metadata| metadata.permissions().mode() & 0o077 != 0) {
-        // This is no error, because a guardian's removable drive may have no permissions.
-        output::note(&format!(
-            "warning: other users can read the wallet {}: run chmod 600 on it",
-            file.display()
-        ));
-    }
-    Ok(key)
-}
-
-/// Reads the first `limit` bytes of a file.
-fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-    read.map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
-    Ok(bytes)
-}
-
-/// Writes a new file. An existing one is never replaced, because it may hold a key.
-fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let write = || -> io::Result<()> {
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        matrixai_files::sync_parent(path)
-    };
-    write().map_err(|error| Error::local(&format!("create {}", path.display()), error))
 }

@@ -146,7 +146,10 @@ fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
         backed.run(OPERATOR, &format!("cluster restore monday --lose-later-entries {options}"));
     }
     backed.chain.control("finality stop");
-    backed.cluster.coordinators.iter_mut().for_each(Process::restart);
+    // A backup lacks the ports that a coordinator has chosen, so they are named.
+    for coordinator in &mut backed.cluster.coordinators {
+        coordinator.succeed(&["--config", "../coordinator.toml"]);
+    }
     assert_eq!(failure(&backed, OPERATOR, "reserve reconcile")["error"]["code"], "restoring");
     backed.chain.control("finality resume");
 

@@ -10,7 +10,7 @@ use crate::{
 use matrixai_chain::Call;
 
 /// There are too many of these accounts for a filter of the logs, and for the slow cycle to matter in a test.
-const MANY: usize = 1_200;
+const MANY: usize = 520;
 
 #[test]
 fn a_payment_is_found_at_once_and_neither_idleness_nor_dust_costs_reads() {
@@ -20,7 +20,7 @@ fn a_payment_is_found_at_once_and_neither_idleness_nor_dust_costs_reads() {
     world.run(20);
     assert!(world.node().balance_reads <= 20, "{}", world.node().balance_reads);
     assert_eq!(world.node().simulations, 0);
-    world.node().pay_in([700], MINIMUM - 1);
+    world.node().pay_in([400], MINIMUM - 1);
     world.run(1);
     assert_eq!(world.node().outcomes(), (1, 0));
 }

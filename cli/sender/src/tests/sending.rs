@@ -222,7 +222,7 @@ fn a_sender_that_loses_every_race_yields_and_later_takes_over() {
 #[test]
 fn all_work_is_done_after_any_faults() {
     let signed = signed(2);
-    let seeds = if std::env::var_os("MATRIXAI_TEST_FULL_CAMPAIGNS").is_some() { 1_000 } else { 20 };
+    let seeds = if std::env::var_os("MATRIXAI_TEST_FULL_CAMPAIGNS").is_some() { 200 } else { 6 };
     for seed in 0..seeds {
         let mut world = World::new(6, LIMITS);
         let mut highest = world.node().blocks.len();

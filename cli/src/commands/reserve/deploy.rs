@@ -1,6 +1,6 @@
 //! `reserve deploy`, which creates a reserve contract for coordinators that wait for a cluster.
 
-use super::Payer;
+use super::wallet::Payer;
 use crate::{args::DeployArgs, commands::CliContext, confirm, output};
 use matrixai_chain::{Address, BlockTag, Parameters, Signers, Units};
 use matrixai_client::{

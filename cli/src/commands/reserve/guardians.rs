@@ -1,7 +1,7 @@
 //! `reserve approve` and `reserve submit`. Guardians sign on offline machines, and their approvals travel as
 //! JSON files to a machine that reaches the chain.
 
-use super::{Payer, create_file, read_file, read_wallet};
+use super::wallet::{Payer, create_file, read_file, read_wallet};
 use crate::{
     args::{ApproveArgs, GuardianAction, PayerArgs},
     commands::CliContext,

@@ -1,6 +1,6 @@
 //! `reserve send`, which runs a transaction sender.
 
-use super::Payer;
+use super::wallet::Payer;
 use crate::{args::SendArgs, commands::CliContext, output, stdin};
 use matrixai_chain::Units;
 use matrixai_client::{Error, Result, money::parse_mai};
