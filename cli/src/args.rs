@@ -49,16 +49,16 @@ mod usage;
 pub(crate) use access::{AccessCommand, Expiry, KeySourceArgs, TermsArgs};
 pub(crate) use account::{AccountCommand, AutoWithdrawArgs, StatementArgs, WithdrawArgs};
 pub(crate) use admin::{
-    RewardsArgs,
     AdminCommand, BudgetsArgs, LimitsArgs, MoneyActionArgs, OversightCommand, RetirementArgs,
+    RewardsArgs,
 };
 pub(crate) use audit::{AuditArgs, AuditCommand, ReplayArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{
-    BackingArgs, BackupArgs, ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, ReplaceArgs,
-    RestoreArgs, STORAGE_QUOTA_DEFAULT, SnapshotCommand,
+    BackingArgs, BackupArgs, ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs,
+    ReplaceArgs, RestoreArgs, STORAGE_QUOTA_DEFAULT, SnapshotCommand,
 };
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use dispute::{DisputeCommand, OpenDisputeArgs};
