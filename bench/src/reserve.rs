@@ -15,7 +15,10 @@ mod chain;
 mod contract;
 mod faults;
 mod ledger;
+mod outcome;
 mod world;
+
+pub use outcome::{Counts, Violation};
 
 use ledger::Founding;
 use std::{
@@ -106,17 +109,6 @@ pub enum Plant {
     SignersNeverChange,
 }
 
-/// A broken invariant.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    pub invariant: &'static str,
-    pub details: String,
-}
-
-/// The number of times that each case has occurred.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counts(pub BTreeMap<&'static str, u64>);
-
 /// The results of a campaign.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
@@ -145,18 +137,10 @@ impl Plant {
 }
 
 impl Counts {
-    pub fn of(&self, case: &str) -> u64 {
-        self.0.get(case).copied().unwrap_or(0)
-    }
-
     /// Returns the required cases that have not occurred.
     pub fn unreached(&self, scenario: Scenario) -> Vec<&'static str> {
         let further: &[_] = if scenario.restores { &RESTORE_CASES } else { &["removal refused"] };
         CASES.iter().chain(further).copied().filter(|case| self.of(case) == 0).collect()
-    }
-
-    fn add(&mut self, case: &'static str) {
-        *self.0.entry(case).or_default() += 1;
     }
 }
 
@@ -193,12 +177,4 @@ pub fn run(scenario: Scenario, seeds: Range<u64>, stops: bool) -> Totals {
 /// Returns the seed that this thread is running, for the report of a panic.
 pub fn current_seed() -> Option<u64> {
     CURRENT_SEED.get()
-}
-
-fn ensure(
-    holds: bool,
-    invariant: &'static str,
-    details: impl FnOnce() -> String,
-) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation { invariant, details: details() }) }
 }

@@ -2,11 +2,10 @@
 //! the chain's genuine events, and compares every account with them.
 
 use super::{
-    Counts, Violation,
     chain::Chain,
     contract::Account,
-    ensure,
     ledger::{Founding, Ledger, UNIT, USERS},
+    outcome::{Counts, Violation, ensure},
 };
 use matrixai_proto::v1::{self, reserve_event::Kind};
 use matrixai_state::reserve::Halt;

@@ -1,8 +1,8 @@
 //! A model of a chain with finality and reorganisations, and of the nodes that serve it.
 
 use super::{
-    Counts,
     contract::{Account, Contract, Transaction},
+    outcome::Counts,
 };
 use matrixai_chain::{Block, Call, ChainError, ReserveReader};
 use matrixai_proto::v1::{self, reserve_event::Kind};

@@ -5,12 +5,12 @@
 //! remove only `LEAVER`, and only in runs in which the administrators remove nobody else.
 
 use super::{
-    Plant, Scenario, Violation,
+    Plant, Scenario,
     books::Books,
     chain::NodeFault,
     contract::{self, DAILY_CAP, Transaction},
-    ensure,
     ledger::{COORDINATORS, FOUNDERS, Ledger, SIGNATURE_LIFETIME_S, UNIT, USERS, signer},
+    outcome::{Violation, ensure},
     world::{FAULTY_ROUNDS, World, receiver},
 };
 use crate::sim::rng::Rng;

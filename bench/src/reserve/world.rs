@@ -1,13 +1,13 @@
 //! One run: the rounds in which users, coordinators and the transaction sender act, and its end.
 
 use super::{
-    Counts, Plant, Scenario, Violation,
+    Plant, Scenario,
     books::{Audit, Books},
     chain::{Chain, Node},
     contract::{self, Contract, DAY_S, SWEEP_MIN, Transaction},
-    ensure,
     faults::{Faults, LEAVER},
     ledger::{COORDINATORS, Founding, Ledger, START_S, UNIT, USERS, first_signers, signer},
+    outcome::{Counts, Violation, ensure},
 };
 use crate::sim::rng::Rng;
 use matrixai_chain::{

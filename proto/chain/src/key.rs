@@ -1,6 +1,6 @@
 //! The secp256k1 keys of wallets, signers and guardians, and their recoverable signatures.
 
-use crate::{Hash, address::Address, keccak256};
+use crate::{Hash, address::Address, keccak::keccak256};
 use k256::ecdsa::{RecoveryId, Signature, SigningKey, VerifyingKey};
 use std::{fmt, fs::File, io::Read as _, path::Path};
 

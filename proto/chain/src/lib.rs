@@ -22,6 +22,7 @@ mod deployment;
 mod error;
 mod event;
 mod follower;
+mod keccak;
 mod key;
 mod message;
 mod node;
@@ -39,6 +40,7 @@ pub use call::{Call, Parameters, transfer_data};
 pub use error::ChainError;
 pub use event::decode_event;
 pub use follower::{Applied, EVENTS_PER_POLL_MAX, Follower, Reading, ReserveReader};
+pub use keccak::keccak256;
 pub use key::{ChainKey, InvalidKey, recover};
 pub use matrixai_protocol::Hash;
 pub use message::{Domain, Message, Signature, Signers, Withdrawal};
@@ -48,10 +50,6 @@ pub use reserve::{Reserve, ReserveStatus, WithdrawalStatus};
 pub use transaction::{SignedTransaction, Transaction};
 pub use transport::Transport;
 pub use units::{DECIMALS_MAX, Units};
-
-pub fn keccak256(bytes: &[u8]) -> Hash {
-    alloy_primitives::keccak256(bytes).0
-}
 
 /// Returns a proptest configuration with a fixed seed, so that every run tests the same cases.
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Derives an account's pay-in address, which needs no request to a node.
 
-use crate::{abi, address::Address, keccak256};
+use crate::{abi, address::Address, keccak::keccak256};
 use matrixai_proto::v1;
 
 /// Returns the address at which the reserve contract creates the account's forwarder (EIP-1014).

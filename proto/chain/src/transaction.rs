@@ -3,7 +3,7 @@
 use crate::{
     Hash,
     address::Address,
-    keccak256,
+    keccak::keccak256,
     key::{ChainKey, V_EVEN},
 };
 use alloy_rlp::{EMPTY_LIST_CODE, Encodable as _, Header};
