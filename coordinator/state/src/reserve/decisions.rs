@@ -1,4 +1,4 @@
-//! What a voter has to report and to sign. These are pure functions of the state, which the coordinator
+//! The reports and signatures that a voter owes. These are pure functions of the state, which the coordinator
 //! and the simulation share. Both return nothing in an idle network, which therefore adds no log entries.
 
 use super::{limits::SIGNATURES_PER_COMMAND_MAX, reports, signatures, wire};
