@@ -8,8 +8,8 @@ use super::{
     DisputeCommand as Dispute, DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job,
     MachineCommand as Machine, MarketCommand as Market, OfferCommand as Offer,
     OrderCommand as Order, PoolCommand as Pool, PortalCommand as Portal, PowerCommand as Power,
-    ProofCommand as Proof, ReserveCommand as Reserve, SnapshotCommand as Snapshot, StorageCommand as Storage,
-    Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
+    ProofCommand as Proof, ReserveCommand as Reserve, SnapshotCommand as Snapshot,
+    StorageCommand as Storage, Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
 };
 
 /// The requirements of a subcommand.

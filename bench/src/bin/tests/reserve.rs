@@ -38,7 +38,9 @@ fn each_classic_fault_breaks_its_invariant() {
             Plant::UnfinalisedEvents | Plant::RepeatedEvents => "only finalised events are applied",
             Plant::SignersNeverChange => "the signers follow the members",
         };
-        let violation = plant.detect(0..30);
+        // These are the seeds of `sim --classic-faults`. In seed 0, the theft falls into a change of era, in
+        // which unknown withdrawals are expected, so it is detected by its shortfall instead.
+        let violation = plant.detect(1..31);
         assert_eq!(violation.as_ref().map(|of| of.invariant), Some(expected), "{violation:?}");
     }
 }
