@@ -8,7 +8,7 @@ use crate::Hash;
 pub enum ChainError {
     #[error("the chain node's URL is invalid: {0}")]
     InvalidUrl(String),
-    /// The node is down, too slow, or answers with an HTTP error.
+    /// The node is down, is too slow, limits the rate of requests, or answers with an HTTP error.
     #[error("the chain node cannot be reached: {0}")]
     Unreachable(String),
     #[error("the chain node's reply is too large")]

@@ -154,8 +154,10 @@ impl Follower {
             let mut found = match node.numbered_events(numbers.clone(), from..=to) {
                 Ok(found) => found,
                 Err(error) => {
-                    // A query that timed out is also shortened, but only for the next poll.
-                    self.query_blocks = (to - from).div_ceil(2).max(1);
+                    // A query that timed out is also shortened, but only for the next poll. That poll
+                    // doubles the length first, so halving it would repeat the same query for ever.
+                    let divisor = if error.may_be_a_limit() { 2 } else { 4 };
+                    self.query_blocks = (to - from).div_ceil(divisor).max(1);
                     let is_smallest = from == to && query_events == 1;
                     if !error.may_be_a_limit() || is_smallest || query == QUERIES_PER_POLL_MAX {
                         return Err(error);

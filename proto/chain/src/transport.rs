@@ -3,7 +3,10 @@
 use crate::error::{ChainError, Result, malformed};
 use alloy_sol_types::{Revert, SolError as _};
 use serde_json::{Value, json};
-use std::{fmt, time::Duration};
+use std::{
+    fmt, thread,
+    time::{Duration, Instant},
+};
 use ureq::{Agent, http::Uri};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -16,6 +19,14 @@ const QUOTED_CHARS_MAX: usize = 300;
 const SECRET_BYTES_MIN: usize = 8;
 /// The code with which nodes report that a call has reverted.
 const REVERT_CODE: i64 = 3;
+/// The HTTP status of a rate limit, which some providers also use as an error code of JSON-RPC.
+const TOO_MANY_REQUESTS: u16 = 429;
+/// Providers use the same error codes for a rate limit and for a limit on logs, so only these phrases
+/// tell the two apart.
+const RATE_LIMIT_PHRASES: [&str; 4] =
+    ["rate limit", "rate exceeded", "request limit", "too many requests"];
+/// The pauses before a rate-limited request is repeated. Together they outlast a limit per second.
+const RETRY_PAUSES_MS: [u64; 3] = [200, 400, 800];
 
 /// Carries one request of JSON-RPC to a node, and returns its result.
 pub trait Transport: fmt::Debug + Send + Sync {
@@ -58,10 +69,29 @@ impl HttpTransport {
         Ok(Self { agent, endpoint, secrets: secrets_of(&url), url, timeout })
     }
 
-    fn exchange(&self, body: &str) -> Result<(u16, Vec<u8>), ureq::Error> {
+    /// Repeats a request while the node limits its rate, and returns the last status and reply. A caller
+    /// that needs many requests in a row would otherwise fail at the same point in every attempt. A
+    /// repetition is harmless, because a chain includes a signed transaction at most once.
+    fn exchange_with_retries(&self, body: &str) -> Result<(u16, Value), ureq::Error> {
+        let started = Instant::now();
+        let remaining = || self.timeout.saturating_sub(started.elapsed());
+        let mut pauses = RETRY_PAUSES_MS.into_iter().map(Duration::from_millis);
+        loop {
+            let (status, bytes) = self.exchange(body, remaining())?;
+            let reply: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            if status != TOO_MANY_REQUESTS && !is_rate_limit(&reply["error"]) {
+                return Ok((status, reply));
+            }
+            match pauses.next() {
+                Some(pause) if pause < remaining() => thread::sleep(pause),
+                _ => return Ok((TOO_MANY_REQUESTS, reply)),
+            }
+        }
+    }
+
+    fn exchange(&self, body: &str, timeout: Duration) -> Result<(u16, Vec<u8>), ureq::Error> {
         let request = self.agent.post(&self.url).header("content-type", "application/json");
-        let mut response =
-            request.config().timeout_global(Some(self.timeout)).build().send(body)?;
+        let mut response = request.config().timeout_global(Some(timeout)).build().send(body)?;
         let bytes = response.body_mut().with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
         Ok((response.status().as_u16(), bytes))
     }
@@ -93,13 +123,17 @@ impl Transport for HttpTransport {
         let unreachable = |reason: &str| {
             ChainError::Unreachable(format!("{}: {}", self.endpoint, self.quote(reason)))
         };
-        let (status, bytes) = self.exchange(&body.to_string()).map_err(|error| match error {
+        let exchanged = self.exchange_with_retries(&body.to_string());
+        let (status, mut reply) = exchanged.map_err(|error| match error {
             ureq::Error::BodyExceedsLimit(_) => ChainError::TooLarge,
             error => unreachable(&error.to_string()),
         })?;
-        let mut reply: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         match status {
             413 => Err(ChainError::TooLarge),
+            // Callers take a refusal for a verdict on the request, which a rate limit is not.
+            TOO_MANY_REQUESTS => Err(unreachable(
+                "it limits the rate of requests, so poll it less often or raise its quota",
+            )),
             // Some providers announce a limit on logs with the status 400 and an error of JSON-RPC.
             200 | 400 if !reply["error"].is_null() => Err(self.refusal(&reply["error"])),
             200 => reply.get_mut("result").map(Value::take).ok_or_else(|| malformed("JSON-RPC")),
@@ -112,6 +146,15 @@ impl fmt::Debug for HttpTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpTransport").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
+}
+
+fn is_rate_limit(error: &Value) -> bool {
+    let message = error["message"].as_str().or(error.as_str()).unwrap_or_default();
+    let message = message.to_ascii_lowercase();
+    // A token's reason for a revert may contain any phrase.
+    let has_reverted = error["code"].as_i64() == Some(REVERT_CODE) || message.contains("revert");
+    error["code"].as_u64() == Some(u64::from(TOO_MANY_REQUESTS))
+        || (!has_reverted && RATE_LIMIT_PHRASES.iter().any(|phrase| message.contains(phrase)))
 }
 
 fn secrets_of(url: &Uri) -> Vec<String> {

@@ -32,6 +32,7 @@ fn limits_on_replies_delay_events_and_lose_none() {
         (Limit::None, 2),
         (Limit::RefusesBlocksAbove(100), 12),
         (Limit::RefusesLogsAbove(5), 30),
+        (Limit::TimesOutAboveBlocks(1_000), 20),
         (Limit::IgnoresBlocksAbove(2_000), 4),
         (Limit::KeepsFirst(3), 2),
         (Limit::KeepsLast(3), 4),

@@ -26,6 +26,8 @@ pub(super) enum Limit {
     None,
     RefusesBlocksAbove(u64),
     RefusesLogsAbove(usize),
+    /// The node's gateway answers a longer query with the HTTP status of a time-out.
+    TimesOutAboveBlocks(u64),
     IgnoresBlocksAbove(u64),
     KeepsFirst(usize),
     KeepsLast(usize),
@@ -90,6 +92,9 @@ pub(super) fn start(events: Vec<u64>, limit: Limit) -> (Reserve, Arc<Mutex<Chain
         }
         let reply = match chain.answer(request["method"].as_str().unwrap(), &request["params"]) {
             Some(result) => json!({"result": result}),
+            None if matches!(chain.limit, Limit::TimesOutAboveBlocks(_)) => {
+                return respond(stream, 504, "");
+            }
             None => json!({"error": {"code": -32005, "message": "the query exceeds a limit"}}),
         };
         respond(stream, 200, &reply.to_string());
@@ -189,7 +194,11 @@ impl Chain {
         let mut events: Vec<(u64, u64)> =
             events.filter(|(number, at)| (from..=to).contains(at) && is_wanted(*number)).collect();
         match self.limit {
-            Limit::RefusesBlocksAbove(limit) if to - from >= limit => return None,
+            Limit::RefusesBlocksAbove(limit) | Limit::TimesOutAboveBlocks(limit)
+                if to - from >= limit =>
+            {
+                return None;
+            }
             Limit::RefusesLogsAbove(limit) if events.len() > limit => return None,
             Limit::IgnoresBlocksAbove(limit) if to - from >= limit => events.clear(),
             Limit::KeepsFirst(limit) => events.truncate(limit),

@@ -36,7 +36,10 @@ fn errors_are_classified_and_never_contain_the_urls_secrets() {
         (200, refusal(-32000, &leak), "refused"),
         (400, refusal(-32602, "the range is too long"), "refused"),
         (200, refusal(-32000, "execution reverted"), "reverted"),
-        (429, refusal(-32005, &leak), "unreachable"),
+        (200, refusal(-32005, "query returned more than 10000 results"), "refused"),
+        (200, refusal(3, "execution reverted: rate limit"), "reverted"),
+        (200, refusal(-32016, "over rate limit for path-secret"), "unreachable"),
+        (503, refusal(-32005, &leak), "unreachable"),
         (302, leak.clone(), "unreachable"),
         (200, leak.clone(), "malformed"),
         (200, "[".repeat(100_000), "malformed"),
@@ -48,6 +51,22 @@ fn errors_are_classified_and_never_contain_the_urls_secrets() {
     let data = format!("0x{}", hex::encode(Revert::from("not due").abi_encode()));
     let revert = json!({"error": {"code": 3, "message": "failed", "data": data}});
     assert_eq!(error_of(200, revert.to_string()), ChainError::Reverted("not due".to_owned()));
+}
+
+#[test]
+fn a_request_is_repeated_after_a_rate_limit() {
+    for (status, error) in [
+        (429, Value::Null),
+        (200, json!({"code": 429, "message": "the capacity is exhausted"})),
+        (200, json!({"code": -32005, "message": "project ID request rate exceeded"})),
+    ] {
+        let mut limit = Some(json!({"error": error}).to_string());
+        let url = serve(move |_, stream| match limit.take() {
+            Some(body) => respond(stream, status, &body),
+            None => respond(stream, 200, r#"{"result": "0x5"}"#),
+        });
+        assert_eq!(ChainNode::connect(&url).unwrap().chain_id(), Ok(5), "{error}");
+    }
 }
 
 #[test]
