@@ -25,6 +25,9 @@ const FILTERED_RECEIVERS_MAX: usize = 500;
 /// The most blocks in one request for logs, and the most requests of one cursor in a round.
 const SPAN_BLOCKS_MAX: u64 = 1_000;
 const LOG_REQUESTS_MAX: usize = 4;
+/// The number of failed requests for the logs of a single block after which a cursor skips that block. A node
+/// never serves a block that has more transfers than its limit, and that must not hide all later payments.
+const BLOCK_FAILURES_MAX: usize = 12;
 /// The number of blocks that are searched for payments that arrived while the sender was not running.
 const LOOK_BACK_BLOCKS: u64 = 10_000;
 /// The most balances that wait for the finality of the block at which they were read.
@@ -47,6 +50,8 @@ pub(crate) struct PayIns {
     /// The last blocks whose logs have been read, as latest and as finalised ones. Reading each block twice
     /// finds the transfers that a reorganisation has moved into blocks that were read before.
     scanned: Option<[u64; 2]>,
+    /// For each cursor, the number of failed requests for its next block alone.
+    block_failures: [usize; 2],
     span_blocks: u64,
     has_looked_back: bool,
 }
@@ -86,6 +91,7 @@ impl PayIns {
             rechecks: VecDeque::new(),
             funded: BTreeMap::new(),
             scanned: None,
+            block_failures: [0; 2],
             span_blocks: SPAN_BLOCKS_MAX,
             has_looked_back: false,
         }
@@ -122,7 +128,7 @@ impl PayIns {
         self.watched.len()
     }
 
-    /// Reads new logs and a bounded number of balances. A failure loses nothing.
+    /// Reads new logs and a bounded number of balances. A later call repeats the requests that have failed.
     pub(crate) fn refresh(&mut self, chain: &impl Chain, head: u64, finalised: u64) -> Answer<()> {
         let scanned = self.scan(chain, 0, [head, finalised]);
         let scanned = scanned.and_then(|()| self.scan(chain, 1, [head, finalised]));
@@ -180,14 +186,18 @@ impl PayIns {
             let to = end.min(scanned.saturating_add(self.span_blocks));
             let transfers = match chain.transfers(&receivers, *scanned + 1, to) {
                 Ok(transfers) => transfers,
-                Err(error @ ChainError::Unreachable(_)) => {
-                    // A large reply may also have caused a time-out.
-                    self.span_blocks = (to - *scanned).div_ceil(2);
-                    return Err(error);
-                }
                 Err(error) => {
-                    outcome = if to - *scanned == 1 { Err(error) } else { Ok(()) };
+                    // A large reply may also have caused a time-out, so every failure shortens the span.
+                    let is_one_block = to - *scanned == 1;
                     self.span_blocks = (to - *scanned).div_ceil(2);
+                    self.block_failures[cursor] += usize::from(is_one_block);
+                    if self.block_failures[cursor] == BLOCK_FAILURES_MAX {
+                        (*scanned, self.block_failures[cursor]) = (to, 0);
+                    }
+                    if matches!(error, ChainError::Unreachable(_)) {
+                        return Err(error);
+                    }
+                    outcome = if is_one_block { Err(error) } else { Ok(()) };
                     continue;
                 }
             };
@@ -200,6 +210,7 @@ impl PayIns {
                 }
             }
             (*scanned, outcome) = (to, Ok(()));
+            self.block_failures[cursor] = 0;
             self.span_blocks = SPAN_BLOCKS_MAX.min(self.span_blocks + self.span_blocks / 4 + 1);
         }
         outcome

@@ -42,6 +42,8 @@ pub(super) struct Node {
     pub(super) loses_replies: bool,
     pub(super) is_another_chain: bool,
     pub(super) log_blocks_max: u64,
+    /// A block that has more transfers than the node returns.
+    pub(super) oversized_block: Option<u64>,
     pub(super) omits_logs: bool,
     pub(super) refuses_receipts: bool,
     /// The accounts whose pay-in addresses the token has blocked.
@@ -246,7 +248,8 @@ impl Chain for RefCell<Node> {
 
     fn transfers(&self, receivers: &[Address], from: u64, to: u64) -> Answer<Vec<(Address, u64)>> {
         answer(self, |node| {
-            if to - from >= node.log_blocks_max || receivers.len() > 1_000 {
+            let is_oversized = node.oversized_block.is_some_and(|at| (from..=to).contains(&at));
+            if is_oversized || to - from >= node.log_blocks_max || receivers.len() > 1_000 {
                 return refusal("the query is too large");
             }
             let blocks = node.blocks[from as usize..=to as usize].iter();

@@ -69,6 +69,16 @@ fn a_node_that_limits_its_logs_only_delays_a_sweep() {
 }
 
 #[test]
+fn a_block_whose_logs_are_never_served_does_not_hide_later_payments() {
+    let mut world = World::new(200, LIMITS);
+    let node = world.node();
+    node.oversized_block = Some(node.blocks.len() as u64);
+    node.mine();
+    node.pay_in([150], MINIMUM);
+    assert_eq!((world.run(30), world.node().outcomes()), (None, (1, 0)));
+}
+
+#[test]
 fn the_slow_cycle_finds_what_the_logs_omit() {
     for refuses in [false, true] {
         let mut world = World::new(5, LIMITS);
