@@ -96,10 +96,10 @@ fn standing(state: &State, claim: &Envelope) -> Result<(), Refusal> {
         Some(KeyStatus::Revoked | KeyStatus::Valid(_)) => return Err(Refusal::KeyRevoked),
         None => {}
     }
-    let admitted = state.account(AccountId::of_key(state.cluster_id(), &key));
+    let own = AccountId::of_key(state.cluster_id(), &key);
     let recovered =
         claim.payload.as_slice().try_into().ok().and_then(|id| state.account(AccountId(id)));
-    if admitted.is_some_and(|row| row.key.is_none())
+    if state.is_admitted_without_key(own)
         || recovered.is_some_and(|row| row.recovery_key.as_deref() == Some(&key))
     {
         Ok(())

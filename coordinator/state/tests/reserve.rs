@@ -53,6 +53,16 @@ fn crowd(accounts: usize, each_mai: u128) -> (World, impl Iterator<Item = String
 }
 
 #[test]
+fn a_pay_in_does_not_let_a_stranger_read_a_closed_network() {
+    let mut world = language::world_of(FUNDED);
+    let may_read = |world: &World| world.state.is_admitted_without_key(world.account("carol"));
+    run_lines(&mut world, "admins: propose do=close => done\npay_in carol 9MAI");
+    assert!(world.state.account(world.account("carol")).is_some() && !may_read(&world));
+    run_lines(&mut world, "admins: propose do=admit of=carol => done");
+    assert!(may_read(&world));
+}
+
+#[test]
 fn each_mistake_in_a_backed_genesis_is_named() {
     type Change<T> = (&'static str, fn(&mut T));
     let of_network: [Change<v1::Genesis>; 7] = [

@@ -109,6 +109,13 @@ impl State {
         self.access.membership.get(&()).is_some_and(|of| of.is_required)
     }
 
+    /// Returns whether an account is admitted to a closed network and has not been claimed yet. Anybody can
+    /// create an account with a pay-in, so its existence is not enough.
+    pub fn is_admitted_without_key(&self, account: AccountId) -> bool {
+        self.accounts.get(&account).is_some_and(|row| row.key.is_none())
+            && !self.reserve.is_unadmitted(&account)
+    }
+
     /// Returns the URL of the service for single sign-on and notifications, or an empty string.
     pub fn portal(&self) -> &str {
         self.access.membership.get(&()).map_or("", |of| &of.portal)
