@@ -120,7 +120,7 @@ impl Chunks {
     fn page(&mut self) -> bool {
         let Some(part) = State::PARTS.get(self.part) else { return false };
         let start = self.ready.len();
-        self.ready.push(u8::try_from(self.part).expect("there are fewer than 256 parts"));
+        self.ready.push(u8::try_from(self.part).expect("there are at most 256 parts"));
         self.ready.extend([0; 4]);
         let body = self.ready.len();
         if part.of(&self.view).write_page(&mut self.cursor, &mut self.ready) {

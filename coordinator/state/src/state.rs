@@ -129,6 +129,10 @@ const ORDER: [&str; 246] = [
     "account_withdrawals", "withdrawal_queue", "unexplained_withdrawals", "withdrawal_signatures",
     "automatic_withdrawals", "automatic_due", "unadmitted_accounts",
 ];
+const _: () = assert!(
+    ORDER.len() <= 256,
+    "a snapshot numbers the parts with one byte, so more than 256 need a new format of snapshots"
+);
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
 /// existed.
