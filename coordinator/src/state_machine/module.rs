@@ -140,12 +140,7 @@ impl RulesModule {
         let engine = Engine::new(&Config::default());
         let module = Module::new(&engine, &bytes).map_err(ModuleError::of("parse the module"))?;
         let mut store = Store::new(&engine, ());
-        let mut linker = Linker::new(&engine);
-        linker
-            .func_wrap("host", "vrf", verify)
-            .and_then(|linker| linker.func_wrap("host", "threshold_vrf", verify_threshold))
-            .map_err(ModuleError::of("link the module's imports"))?;
-        let instance = linker.instantiate_and_start(&mut store, &module);
+        let instance = host_functions(&engine)?.instantiate_and_start(&mut store, &module);
         let instance = instance.map_err(ModuleError::of("instantiate the module"))?;
         let memory = instance.get_memory(&store, "memory");
         let memory =
@@ -318,6 +313,16 @@ impl RulesModule {
     }
 }
 
+/// Returns a linker with the functions that modules may import.
+fn host_functions(engine: &Engine) -> Result<Linker<()>, ModuleError> {
+    let mut linker = Linker::new(engine);
+    linker
+        .func_wrap("host", "vrf", verify)
+        .and_then(|linker| linker.func_wrap("host", "threshold_vrf", verify_threshold))
+        .map_err(ModuleError::of("link the module's imports"))?;
+    Ok(linker)
+}
+
 /// The host function that modules import to verify a beacon VRF proof. On success it writes the
 /// output into the module's memory. All arguments are offsets or lengths in that memory.
 fn verify(
@@ -359,4 +364,71 @@ fn call<P: WasmParams, R: WasmResults>(
     instance
         .get_typed_func(store, name)
         .map_err(|error| ModuleError::Failed(format!("find the module's export `{name}`: {error}")))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use matrixai_protocol::vrf::{dkg::Parameters, threshold};
+
+    /// The sections of a module with one page of memory. It imports `threshold_vrf` as
+    /// `coordinator/rules/threshold.rs.txt` does, and its export `run` passes its arguments on to it.
+    const CALLER: [&[u8]; 7] = [
+        b"\0asm\x01\0\0\0",
+        b"\x01\x08\x01\x60\x03\x7f\x7f\x7f\x01\x7f",
+        b"\x02\x16\x01\x04host\x0dthreshold_vrf\x00\x00",
+        b"\x03\x02\x01\x00",
+        b"\x05\x03\x01\x00\x01",
+        b"\x07\x10\x02\x06memory\x02\x00\x03run\x00\x01",
+        b"\x0a\x0c\x01\x0a\x00\x20\x00\x20\x01\x20\x02\x10\x00\x0b",
+    ];
+
+    /// Returns the request for a round of a key with two holders, and the round's output.
+    fn round() -> (Vec<u8>, [u8; vrf::OUTPUT_BYTES]) {
+        let (seeds, alpha) = ([[1_u8; 32], [2; 32]], [7_u8; 32]);
+        let parameters =
+            Parameters { id: [3; 32], holders: seeds.iter().map(vrf::public_key).collect() };
+        let dealt = [0_usize, 1].map(|dealer| parameters.deal(dealer, &seeds[dealer]));
+        let dealings: Vec<(usize, &[u8])> = dealt.iter().map(Vec::as_slice).enumerate().collect();
+        let key = parameters.public_key(&dealings).unwrap();
+        let shares = [0_u8, 1].map(|holder| {
+            let position = usize::from(holder);
+            let secret = parameters.key_share((position, &seeds[position]), &dealings).unwrap();
+            let proof = secret.prove(&alpha);
+            threshold::Share { holder, key: key.verification_keys[position], proof }
+        });
+        // Preserved modules depend on this encoding, so the test spells it out.
+        let mut request = [key.group_key, alpha].concat();
+        request.push(2);
+        for share in &shares {
+            request.push(share.holder);
+            request.extend(share.key);
+            request.extend(share.proof);
+        }
+        (request, threshold::verify(&key.group_key, 2, &alpha, &shares).unwrap())
+    }
+
+    #[test]
+    fn a_module_verifies_a_threshold_round_through_its_host() {
+        let (engine, bytes) = (Engine::new(&Config::default()), CALLER.concat());
+        let module = Module::new(&engine, &bytes).unwrap();
+        let mut store = Store::new(&engine, ());
+        let linker = host_functions(&engine).unwrap();
+        let instance = linker.instantiate_and_start(&mut store, &module).unwrap();
+        let memory = instance.get_memory(&store, "memory").unwrap();
+        let run = call::<(u32, u32, u32), u32>(&instance, &store, "run").unwrap();
+
+        let (request, expected) = round();
+        let length = u32::try_from(request.len()).unwrap();
+        memory.write(&mut store, 100, &request).unwrap();
+        // These calls have a truncated request, a request beyond the memory, and an output beyond it.
+        for arguments in [(100, length - 1, 0), (u32::MAX, length, 0), (100, length, 65_535)] {
+            assert_eq!(run.call(&mut store, arguments).unwrap(), 0, "{arguments:?}");
+        }
+        assert_eq!(run.call(&mut store, (100, length, 0)).unwrap(), 1);
+        let mut output = [0; vrf::OUTPUT_BYTES];
+        memory.read(&store, 0, &mut output).unwrap();
+        assert_eq!(output, expected);
+    }
 }
