@@ -18,6 +18,8 @@ def parser() -> argparse.ArgumentParser:
     for command in (listing, stale, recording, trying):
         command.add_argument("names", nargs="*", metavar="BENCHMARK")
         command.add_argument("--headline", action="store_true", help="select the benchmarks of the headline figures")
+    for command in (recording, trying):
+        command.add_argument("--test-build", action="store_true", help="use the slower executables of the gate instead of a release, and mark the figures")
     recording.add_argument("--allow-dirty", action="store_true", help="accept uncommitted changes, and mark the figures as dirty")
     trying.add_argument("--executables", type=Path, metavar="DIRECTORY", help="use these executables instead of building a release")
     generating = commands.add_parser("generate", help="rewrite the tables from the stored figures")
@@ -64,11 +66,11 @@ def measure(root: Path, catalog: list[Benchmark], chosen: list[Benchmark], argum
         record.check_requirements(benchmark)
     executables = None if stores else arguments.executables
     if executables is None and any(record.needs_build(root, benchmark) for benchmark in chosen):
-        executables = record.build(root)
+        executables = record.build(root, chosen, arguments.test_build)
     problems = []
     for benchmark in chosen:
         try:
-            measured, missing = record.measure(root, benchmark, (executables or root).resolve(), commit)
+            measured, missing = record.measure(root, benchmark, (executables or root).resolve(), commit, arguments.test_build)
         except FigureError as error:
             measured, missing = {}, [f"{benchmark.name} has failed: {error}"]
         problems += missing

@@ -17,6 +17,8 @@ from .model import Benchmark, Figure, FigureError, Output, ends, span
 from .results import Result
 
 BUILD = "cargo build --release --locked --workspace --bins"
+# With the tests, the packages have the same features as in the gate, whose build is therefore reused.
+TEST_BUILD = "cargo build --profile test --locked --workspace --tests"
 # The recorder sets these variables itself, and takes all others from the environment.
 OWN_VARIABLES = {"MATRIXAI", "RELEASE", "SCRATCH"}
 
@@ -41,11 +43,13 @@ def check_requirements(benchmark: Benchmark) -> None:
         raise FigureError(f"{benchmark.name} needs a CPU {'with' if benchmark.vnni else 'without'} VNNI.")
 
 
-def build(root: Path) -> Path:
-    """Builds the release, so that no figure comes from the executables of another commit. Returns their directory."""
-    run(BUILD.split(), root, allowed=(0,))
+def build(root: Path, benchmarks: list[Benchmark], test_build: bool) -> Path:
+    """Builds the executables, so that no figure comes from those of another commit. Returns their directory."""
+    first_words = {benchmark.command.split()[0] for benchmark in benchmarks}
+    programs = [f"--bin={word}" for word in sorted(first_words) if is_rust_program(root, word)]
+    run([*TEST_BUILD.split(), *programs] if test_build else BUILD.split(), root, allowed=(0,))
     metadata = subprocess.check_output(["cargo", "metadata", "--format-version=1", "--no-deps"], cwd=root)
-    return Path(json.loads(metadata)["target_directory"], "release")
+    return Path(json.loads(metadata)["target_directory"], "debug" if test_build else "release")
 
 
 def expand(root: Path, command: str, executables: Path, scratch: str) -> list[str]:
@@ -96,7 +100,7 @@ def read(figure: Figure, outputs: list[Output]) -> list[float]:
     return [float(f"{number:.7g}") for number in span(numbers)]
 
 
-def measure(root: Path, benchmark: Benchmark, executables: Path, commit: str) -> tuple[dict[str, Result], list[str]]:
+def measure(root: Path, benchmark: Benchmark, executables: Path, commit: str, test_build: bool) -> tuple[dict[str, Result], list[str]]:
     """Runs a benchmark. Returns the figures that its output contains, and a message for each one that it lacks."""
     was_dirty = bool(provenance.uncommitted(root, commit))
     runs = [run_once(root, benchmark, executables) for _ in range(benchmark.runs)]
@@ -116,6 +120,8 @@ def measure(root: Path, benchmark: Benchmark, executables: Path, commit: str) ->
             result["note"] = note
         if is_dirty:
             result["dirty"] = True
+        if test_build and needs_build(root, benchmark):
+            result["test_build"] = True
         if status:
             result["exit_status"] = status
         results[figure.name] = result

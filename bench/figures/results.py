@@ -20,8 +20,9 @@ class Cpu(TypedDict):
 class Result(TypedDict):
     """A recorded figure.
 
-    `dirty` marks a tree that differed from the commit, and `exit_status` a benchmark that reported a missed target. A `transcribed` figure was
-    copied by hand, from a table or from output. Only such a figure can have a range `OLDEST..NEWEST` as its commit, or no CPU.
+    `dirty` marks a tree that differed from the commit, `test_build` the executables of the gate, and `exit_status` a benchmark that reported a missed
+    target. A `transcribed` figure was copied by hand, from a table or from output. Only such a figure can have a range `OLDEST..NEWEST` as its commit,
+    or no CPU.
     """
 
     value: Value
@@ -31,6 +32,7 @@ class Result(TypedDict):
     commit: str
     cpu: Cpu | None
     dirty: NotRequired[bool]
+    test_build: NotRequired[bool]
     exit_status: NotRequired[int]
     transcribed: NotRequired[bool]
 

@@ -49,6 +49,8 @@ class Row:
             parts.append(cpu["name"])
             if cpu["cores"] != USUAL_CORES:
                 parts.append("1 core" if cpu["cores"] == 1 else f"{cpu['cores']} cores")
+        if self.result.get("test_build"):
+            parts.append("test build")
         return ", ".join(parts)
 
     def cells(self, text: str) -> list[str]:

@@ -192,6 +192,13 @@ def test_a_rust_benchmark_runs_from_a_new_build(project: Project, monkeypatch: p
     assert "`false` exited" in project.run("record speed", status=1)
     assert "Pause: 2.0 ms" in project.run(f"try speed --executables {release}")
 
+    debug = release.with_name("debug")
+    project.write("tools/speed", f'#!/bin/sh\n[ "$1" = {debug}/matrixai ] && sh bench/speed.sh')
+    project.write("tools/cargo", f"#!/bin/sh\ncase $* in build*test*--bin=speed) mkdir {debug}; cp tools/speed {debug};; *) echo '{metadata}';; esac")
+    project.commit()
+    project.run("record speed --test-build")
+    assert project.results()["pause"]["test_build"] and "Zen 3, test build" in project.page()
+
 
 def test_trying_stores_nothing(project: Project) -> None:
     project.write("engine/lib.rs", "changed")
