@@ -4,8 +4,8 @@ use super::{
     CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER,
     rpc::{
         certificate_error, is_connection_error, is_connection_refused, is_denied_by_proxy,
-        is_transient, is_web_server, no_coordinator_error, refused, unavailable_error,
-        unreachable_error,
+        is_transient, is_web_server, key_refusal_in, no_coordinator_error, refused,
+        unavailable_error, unreachable_error,
     },
 };
 use crate::{ErrorKind, Notice, Result};
@@ -129,6 +129,14 @@ impl Client {
         let Some((position, status)) = failures.last() else {
             return Err(unreachable_error("no address was given"));
         };
+        // An endorsed read treats a denial as transient, because one coordinator may be lying. The
+        // denial is final once f + 1 addresses have given one, or all that the client has.
+        let needed = self.addresses.len().min(self.tolerates() as usize + 1);
+        let mut denials =
+            failures.iter().filter_map(|(_, status)| key_refusal_in(status.message()));
+        if let Some(denial) = denials.nth(needed.saturating_sub(1)) {
+            return Err(denial);
+        }
         let error = refused(status).context(&self.addresses[*position]);
         let last = error.message_with_hint();
         let all = |test: fn(&Status) -> bool| failures.iter().all(|(_, status)| test(status));
@@ -250,6 +258,16 @@ mod tests {
         let answer = timeout(CALL_TIMEOUT / 2, client.read_once(call)).await.unwrap();
         assert_eq!(answer.unwrap(), Some(2));
         assert_eq!(client.order.positions()[0], 2);
+    }
+
+    #[tokio::test]
+    async fn an_endorsed_read_that_is_denied_because_of_its_key_is_not_retried() {
+        let failures = vec![
+            (0, Status::unavailable("network_closed: this network is closed")),
+            (1, Status::unavailable("no route")),
+        ];
+        let error = client().check_worth_retrying(&failures, Duration::ZERO).unwrap_err();
+        assert_eq!((error.kind(), error.name()), (ErrorKind::Refused, "network_closed"));
     }
 
     #[tokio::test]

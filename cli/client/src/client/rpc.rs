@@ -96,10 +96,13 @@ pub fn is_denied(error: &Error) -> bool {
 pub(crate) fn key_refusal(status: &Status) -> Option<Error> {
     let is_denied =
         matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied);
-    let (name, detail) = status
-        .message()
-        .split_once(": ")
-        .filter(|(name, _)| is_denied && KEY_REFUSALS.contains(name))?;
+    key_refusal_in(status.message()).filter(|_| is_denied)
+}
+
+/// Parses a message of the form "NAME: DETAIL", if the name is that of a refusal which concerns a key.
+pub(super) fn key_refusal_in(message: &str) -> Option<Error> {
+    let (name, detail) =
+        message.split_once(": ").filter(|(name, _)| KEY_REFUSALS.contains(name))?;
     Some(refusal(&v1::Outcome {
         name: name.to_owned(),
         detail: detail.to_owned(),
