@@ -42,7 +42,11 @@ impl Client {
                 match self.submit_one(signer, open).await {
                     Ok(_) => (id, true),
                     Err(error) if NEEDS_PAYMENT.contains(&error.name()) => (id, false),
-                    Err(error) => return Err(error.context("cannot open an account for the key")),
+                    // Another command, such as a waiting `account pay-in`, may have opened it meanwhile.
+                    Err(error) => match self.confirmed_account(&signer.public_key()).await {
+                        Ok(account) => (account.id, true),
+                        Err(_) => return Err(error.context("cannot open an account for the key")),
+                    },
                 }
             }
             Err(error) => return Err(error),

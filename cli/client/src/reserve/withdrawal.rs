@@ -95,6 +95,9 @@ pub struct WithdrawalPlan {
     /// The amount of all accounts' open withdrawals, if the daily cap cannot cover them together
     /// with the first part. Otherwise it is 0.
     pub competing: u128,
+    /// The amount of this account's open withdrawals to the same receiver. It reveals an earlier
+    /// attempt that has succeeded although it was interrupted.
+    pub already_open: u128,
     /// Whether the reserve contract is paused, so that the withdrawal waits until it resumes.
     pub is_paused: bool,
 }
@@ -145,6 +148,13 @@ impl WithdrawalPlan {
             lines.push(format!(
                 "Open withdrawals of {} MAI share the daily cap with it, and may delay it by days.",
                 mai(self.competing)
+            ));
+        }
+        if self.already_open > 0 {
+            lines.push(format!(
+                "Your account is already withdrawing {} MAI to this address. This is an \
+                 additional withdrawal.",
+                mai(self.already_open)
             ));
         }
         if self.is_paused {
@@ -198,6 +208,11 @@ impl Client {
         }
         let (cap, open) =
             (terms.units.to_minor(backing.daily_cap_tokens), units(&reserve.withdrawing));
+        let earlier = self.withdrawals(&account.id).await?.withdrawals;
+        let already_open = (earlier.into_iter().filter_map(|part| part.terms))
+            .filter(|part| Address::from_slice(&part.receiver) == Some(receiver))
+            .map(|part| terms.units.to_minor(part.amount_tokens))
+            .fold(0, u128::saturating_add);
         Ok(WithdrawalPlan {
             account: account.id,
             receiver,
@@ -205,6 +220,7 @@ impl Client {
             fee: u128::from(parts) * terms.units.to_minor(backing.withdrawal_fee_tokens),
             parts,
             competing: if open.saturating_add(amount.min(cap)) > cap { open } else { 0 },
+            already_open,
             is_paused: !reserve.halts.is_empty(),
             backing,
         })

@@ -10,6 +10,7 @@ use matrixai_client::{
 };
 use matrixai_protocol::ids::account_id;
 use prost::Message as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tonic::Status;
 
 /// An example of EIP-55.
@@ -37,8 +38,14 @@ fn reporting(market: Market, reserve: v1::GetReserveReply) -> Market {
     market.answer("Reserve/GetReserve", move |_: v1::GetReserveRequest| Ok(reserve.clone()))
 }
 
+fn listing(market: Market, withdrawals: Vec<v1::Withdrawal>) -> Market {
+    let reply = v1::ListWithdrawalsReply { withdrawals, ..Default::default() };
+    market.answer("Reserve/ListWithdrawals", move |_: v1::ListWithdrawalsRequest| Ok(reply.clone()))
+}
+
 fn backed(balance: &str) -> Market {
-    reporting(Market::new([]).genesis(&genesis()).account(BUYER, balance), Default::default())
+    let market = Market::new([]).genesis(&genesis()).account(BUYER, balance);
+    listing(reporting(market, Default::default()), Vec::new())
 }
 
 fn without_account(market: Market, status: fn() -> Status) -> Market {
@@ -100,6 +107,36 @@ fn a_newcomer_gets_an_address_only_if_its_key_can_open_the_account() {
     assert_eq!(refusal(newcomer().refusing(350, "network_closed", "")), "network_closed");
     // After another failure, the key may still be a delegated one, whose derived account nobody can open.
     assert_eq!(refusal(without_account(backed("0"), || Status::internal("broken"))), "internal");
+}
+
+#[test]
+fn an_account_that_another_command_has_just_opened_gets_its_address() {
+    let was_read = AtomicBool::new(false);
+    let market = backed("0").answer("Accounts/GetAccount", move |_: v1::GetAccountRequest| {
+        match was_read.swap(true, Ordering::Relaxed) {
+            true => Ok(v1::Account { id: id(BUYER), ..Default::default() }),
+            false => Err(Status::not_found("no account")),
+        }
+    });
+    let cluster = market.refusing(24, "account_exists", "").start();
+    let target = cluster.run(cluster.client.own_pay_in_target(&cluster.signer)).unwrap();
+    assert_eq!((target.address, target.is_open), (address_of(&id(BUYER)), true));
+}
+
+#[test]
+fn a_plan_warns_of_open_withdrawals_to_the_same_receiver() {
+    let part = |receiver: Vec<u8>| {
+        let terms =
+            v1::WithdrawalTerms { receiver, amount_tokens: 20_000_000, ..Default::default() };
+        v1::Withdrawal { terms: Some(terms), ..Default::default() }
+    };
+    let wallet = hex::decode(&WALLET[2..]).unwrap();
+    let open = vec![part(wallet.clone()), part(vec![0x44; 20]), part(wallet)];
+    assert_line(
+        &plan(&listing(backed("100"), open).start(), "40", WALLET).unwrap().summary(),
+        "Your account is already withdrawing 40 MAI to this address. This is an additional \
+         withdrawal.",
+    );
 }
 
 #[test]

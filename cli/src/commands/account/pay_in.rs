@@ -12,6 +12,7 @@ use matrixai_client::{
     reserve::PayInTarget,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::calendar::format_utc;
 use matrixai_views::{self as views, chain_name, evm_address, halt_text, tokens_as_mai};
 use qrcode::{QrCode, render::unicode::Dense1x2};
 use serde_json::{Value, json};
@@ -19,14 +20,43 @@ use std::{io::IsTerminal as _, time::Duration};
 
 /// The interval at which `--wait` asks the cluster.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of recent transactions in which `--wait` looks for its outcome.
-pub(super) const MOVEMENTS: u32 = 1_000;
 /// The halts during which no pay-in is credited.
 const STOPS_PAY_INS: [&str; 2] = ["no_tolerance", "paused"];
 
 pub(super) struct Options {
     pub(super) wait: bool,
     pub(super) draws_qr: bool,
+}
+
+/// The position in an account's statement at which `--wait` began.
+struct WaitStart {
+    /// The account's newest transaction, if the coordinator that was asked has any.
+    sequence: u64,
+    /// The ledger time. It excludes old pay-ins that only another coordinator's statement has.
+    now_ms: u64,
+    halts: Vec<String>,
+    last_pay_in: Option<v1::Movement>,
+}
+
+impl WaitStart {
+    async fn read(client: &Client, account: &[u8]) -> Result<Self> {
+        // With a stale position, an earlier pay-in could be taken for the next one.
+        let client = &client.clone().with_consistency("linearizable")?;
+        let v1::GetReserveReply { now_ms, halts, .. } = client.reserve().await?;
+        let movements = movements(client, account).await?;
+        let sequence = movements.first().map_or(0, |newest| newest.sequence);
+        let last_pay_in = movements.into_iter().find(|movement| movement.cause == "pay_in");
+        Ok(Self { sequence, now_ms, halts, last_pay_in })
+    }
+
+    /// Returns the sum of the later pay-ins in minor units.
+    fn credited(&self, movements: &[v1::Movement]) -> u128 {
+        (movements.iter())
+            .filter(|movement| movement.sequence > self.sequence && movement.now_ms >= self.now_ms)
+            .filter(|movement| movement.cause == "pay_in")
+            .map(|movement| units(&movement.balance_change))
+            .fold(0, u128::saturating_add)
+    }
 }
 
 pub(super) async fn run(
@@ -57,15 +87,13 @@ pub(super) async fn run(
         }
     };
     // The position is read before the address is printed, so that no payment can precede it.
-    let after = match options.wait {
-        true => movements(&client, &target.account, 1).await?.first().map_or(0, |of| of.sequence),
-        false => 0,
+    let start = match options.wait {
+        true => Some(WaitStart::read(&client, &target.account).await?),
+        false => None,
     };
     let mut value = show(context, &client, &target, options.draws_qr).await?;
-    if !options.wait {
-        return Ok(());
-    }
-    let credited = wait_for_credit(&client, &target, after).await?;
+    let Some(start) = start else { return Ok(()) };
+    let credited = wait_for_credit(&client, &target, &start).await?;
     if let Some(signer) = signer.filter(|_| !target.is_open) {
         value["open"] = client.own_pay_in_target(&signer).await?.is_open.into();
     }
@@ -130,18 +158,25 @@ async fn show(
     Ok(value)
 }
 
-/// Waits for pay-ins whose transactions follow `after`, and returns their sum in minor units.
-async fn wait_for_credit(client: &Client, target: &PayInTarget, after: u64) -> Result<u128> {
-    output::note("Waiting for a pay-in. It is also credited if you press Ctrl-C.");
+/// Waits for the pay-ins that follow `start`, and returns their sum in minor units.
+async fn wait_for_credit(client: &Client, target: &PayInTarget, start: &WaitStart) -> Result<u128> {
+    // A user who has sent the tokens already might otherwise wait for ever, or send them again.
+    if let Some(last) = &start.last_pay_in {
+        output::note(&format!(
+            "The last pay-in, of {} MAI, was credited at {} UTC.",
+            wire_mai(&last.balance_change),
+            format_utc(last.now_ms)
+        ));
+    }
+    output::note("Waiting for the next pay-in. It is also credited if you press Ctrl-C.");
     let mut reported = pending_text(&target.backing, &v1::GetPayInReply::default());
+    let mut halts = start.halts.clone();
     loop {
-        let credited: u128 = (movements(client, &target.account, MOVEMENTS).await?.iter())
-            .filter(|movement| movement.sequence > after && movement.cause == "pay_in")
-            .map(|movement| units(&movement.balance_change))
-            .sum();
+        let credited = start.credited(&movements(client, &target.account).await?);
         if credited > 0 {
             return Ok(credited);
         }
+        note_new_halts(client, &mut halts, |halt| STOPS_PAY_INS.contains(&halt)).await?;
         // This call also reminds a coordinator that has restarted of an account that it lacks.
         let pending = client.pending_pay_in(&target.account).await?;
         let text = pending_text(&target.backing, &pending);
@@ -153,11 +188,27 @@ async fn wait_for_credit(client: &Client, target: &PayInTarget, after: u64) -> R
     }
 }
 
+/// Explains the relevant halts that are not in `known`, and stores the current halts there.
+pub(super) async fn note_new_halts(
+    client: &Client,
+    known: &mut Vec<String>,
+    is_relevant: fn(&str) -> bool,
+) -> Result<()> {
+    let halts = client.reserve().await?.halts;
+    for halt in &halts {
+        if is_relevant(halt) && !known.contains(halt) {
+            output::note(halt_text(halt));
+        }
+    }
+    *known = halts;
+    Ok(())
+}
+
 /// Fetches the newest transactions of an account that may not exist yet.
-async fn movements(client: &Client, account: &[u8], limit: u32) -> Result<Vec<v1::Movement>> {
-    match statement::page(client, account, limit).await {
+async fn movements(client: &Client, account: &[u8]) -> Result<Vec<v1::Movement>> {
+    match statement::page(client, account, 0).await {
         Err(error) if error.name() == "not_found" => Ok(Vec::new()),
-        movements => movements,
+        page => page.map(|page| page.movements),
     }
 }
 
@@ -229,6 +280,27 @@ mod tests {
                 && code[(x - BORDER, y - BORDER)] == qrcode::Color::Dark;
             assert_eq!(is_light(x, y), !is_dark, "{x}, {y}");
         }
+    }
+
+    #[test]
+    fn only_pay_ins_after_the_start_of_the_wait_count() {
+        let movements =
+            [(9, 70, "pay_in"), (8, 60, "transfer"), (7, 50, "pay_in"), (3, 10, "pay_in")].map(
+                |(sequence, now_ms, cause): (u64, u64, &str)| v1::Movement {
+                    sequence,
+                    now_ms,
+                    cause: cause.to_owned(),
+                    balance_change: sequence.to_string(),
+                    ..Default::default()
+                },
+            );
+        let credited = |sequence, now_ms| {
+            WaitStart { sequence, now_ms, halts: Vec::new(), last_pay_in: None }
+                .credited(&movements)
+        };
+        assert_eq!(credited(7, 50), 9);
+        // The coordinator that was asked first lacked the account's history.
+        assert_eq!(credited(0, 55), 9);
     }
 
     #[test]

@@ -75,10 +75,15 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Fetches one page of an account's most recent transactions, and prints no note about older ones.
-pub(super) async fn page(client: &Client, account: &[u8], limit: u32) -> Result<Vec<v1::Movement>> {
-    let request = v1::GetStatementRequest { account: account.to_vec(), before: 0, limit };
-    Ok(ask!(client, accounts_client::AccountsClient.get_statement, request)?.movements)
+/// Fetches one page of the transactions that precede a sequence number, or of the most recent ones
+/// if `before` is 0. It prints no note about older ones.
+pub(super) async fn page(
+    client: &Client,
+    account: &[u8],
+    before: u64,
+) -> Result<v1::GetStatementReply> {
+    let request = v1::GetStatementRequest { account: account.to_vec(), before, limit: PAGE };
+    ask!(client, accounts_client::AccountsClient.get_statement, request)
 }
 
 /// Returns the kind and id of the object that a transaction refers to.

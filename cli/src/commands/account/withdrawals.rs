@@ -1,7 +1,7 @@
 //! `account withdraw`, `account withdrawals` and `account auto-withdraw`.
 
 use super::{
-    pay_in::{MOVEMENTS, POLL_INTERVAL},
+    pay_in::{POLL_INTERVAL, note_new_halts},
     selection::select_account,
     statement,
 };
@@ -24,8 +24,8 @@ use matrixai_views::{
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The number of bytes of a part's id that the outcome of its command has.
-const OUTCOME_ID_BYTES: usize = 20;
+/// The most pages of a statement that `--wait` searches for the start of its withdrawal.
+const STATEMENT_PAGES_MAX: usize = 1_000;
 
 pub(super) async fn withdraw(context: &CliContext, args: WithdrawArgs) -> Result<()> {
     let amount = WithdrawalAmount::parse(&args.amount)?;
@@ -55,7 +55,7 @@ pub(super) async fn withdraw(context: &CliContext, args: WithdrawArgs) -> Result
         Ok(refunded) => refunded,
         Err(error) => {
             let error = Error::refused(format!(
-                "withdrawal {name} continues, but its status cannot be read: {error}"
+                "withdrawal {name} has started, but its status cannot be confirmed: {error}"
             ))
             .with_hint(". Do not repeat it: `matrixai account withdrawals` shows its status")
             .named("withdrawal_unconfirmed");
@@ -95,32 +95,93 @@ fn plan_value(plan: &WithdrawalPlan) -> Value {
 
 /// Waits until every part is paid or voided, and returns the refunds in minor units.
 async fn wait_until_closed(client: &Client, plan: &WithdrawalPlan, first: &[u8]) -> Result<u128> {
-    let id_of = |part: &v1::Withdrawal| {
-        let id = part.terms.as_ref().and_then(|terms| terms.id.get(..OUTCOME_ID_BYTES));
-        hex::encode(id.unwrap_or_default())
-    };
     // A stale reply that lacks the parts would look as if they had been paid.
     let client = &client.clone().with_consistency("linearizable")?;
-    let mut open = client.withdrawals(&plan.account).await?.withdrawals;
-    let mut ids = BTreeSet::from([hex::encode(first)]);
-    // The parts of one withdrawal have consecutive sequence numbers.
-    let parts = open.iter().skip_while(|part| id_of(part) != hex::encode(first));
-    ids.extend(parts.take(plan.parts as usize).map(id_of));
-    let mut reported = String::new();
-    while let Some(part) = open.iter().find(|part| ids.contains(&id_of(part))) {
+    let (account, first) = (&plan.account, &hex::encode(first));
+    // The list of open withdrawals cannot name the parts, because some may have closed already.
+    let ids = part_ids(&movements_since(client, account, first).await?, plan.parts);
+    let is_part = |part: &&v1::Withdrawal| {
+        part.terms.as_ref().is_some_and(|terms| ids.contains(&hex::encode(&terms.id)))
+    };
+    let (mut reported, mut halts) = (String::new(), Vec::new());
+    loop {
+        let open = client.withdrawals(account).await?.withdrawals;
+        let Some(part) = open.iter().find(is_part) else { break };
         let status = status_text(part);
         if status != reported {
             output::note(&status);
             reported = status;
         }
+        note_new_halts(client, &mut halts, |_| true).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
-        open = client.withdrawals(&plan.account).await?.withdrawals;
     }
-    let movements = statement::page(client, &plan.account, MOVEMENTS).await?;
-    let refunds = movements.iter().filter(|movement| {
-        movement.cause == "withdrawal_refund" && ids.iter().any(|id| movement.memo.contains(id))
-    });
-    Ok(refunds.map(|refund| units(&refund.balance_change)).sum())
+    refunds(&movements_since(client, account, first).await?, &ids)
+}
+
+/// Fetches an account's withdrawals and refunds, oldest first, starting with the part whose id
+/// begins with `first`.
+async fn movements_since(
+    client: &Client,
+    account: &[u8],
+    first: &str,
+) -> Result<Vec<v1::Movement>> {
+    let (mut found, mut before, mut complete_from) = (Vec::new(), 0, 0);
+    for _ in 0..STATEMENT_PAGES_MAX {
+        let page = statement::page(client, account, before).await?;
+        let Some(oldest) = page.movements.last() else { break };
+        before = oldest.sequence;
+        complete_from = page.complete_from_index.max(complete_from);
+        for movement in page.movements {
+            // A gap in the coordinator's history could hide a refund.
+            if movement.index < complete_from {
+                return Err(not_in_statement());
+            }
+            let is_first = movement.cause == "withdrawal" && movement.memo.starts_with(first);
+            if matches!(movement.cause.as_str(), "withdrawal" | "withdrawal_refund") {
+                found.push(movement);
+            }
+            if is_first {
+                found.reverse();
+                return Ok(found);
+            }
+        }
+        // A request for the transactions before 0 would return the newest ones again.
+        if before == 0 {
+            break;
+        }
+    }
+    Err(not_in_statement())
+}
+
+/// Returns the ids of the first `parts` withdrawals, because the ledger burns the parts of one
+/// withdrawal consecutively.
+fn part_ids(movements: &[v1::Movement], parts: u32) -> BTreeSet<String> {
+    let burns = movements.iter().filter(|movement| movement.cause == "withdrawal");
+    burns.take(parts as usize).map(|burn| part_id(burn).to_owned()).collect()
+}
+
+/// Returns the id from a memo of the form "ID to RECEIVER".
+fn part_id(movement: &v1::Movement) -> &str {
+    movement.memo.split(' ').next().unwrap_or_default()
+}
+
+/// Returns the refunds of closed parts in minor units. It fails if the statement lacks a part,
+/// because a part that a restore has lost is neither open nor refunded, just like a paid one.
+fn refunds(movements: &[v1::Movement], ids: &BTreeSet<String>) -> Result<u128> {
+    let (burns, refunds): (Vec<&v1::Movement>, Vec<&v1::Movement>) = (movements.iter())
+        .filter(|movement| ids.contains(part_id(movement)))
+        .partition(|movement| movement.cause == "withdrawal");
+    if burns.len() < ids.len() {
+        return Err(not_in_statement());
+    }
+    Ok(refunds.iter().map(|refund| units(&refund.balance_change)).fold(0, u128::saturating_add))
+}
+
+fn not_in_statement() -> Error {
+    Error::refused(
+        "the coordinator's statement of the account is incomplete, as can happen after a restore \
+         from a backup",
+    )
 }
 
 /// Describes the status of a part, with the time of its next step if that is known.
@@ -201,4 +262,32 @@ pub(super) async fn set_automatic(context: &CliContext, args: AutoWithdrawArgs) 
     let (rule, summary) = client.plan_auto_withdrawal(&signer, spec).await?;
     confirm::announce(&summary, args.yes)?;
     context.submit(Kind::SetAutoWithdrawal(rule), "automatic withdrawals are on").await
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_counts_the_refunds_of_its_own_parts_and_notices_a_lost_part() {
+        let movements = [
+            ("withdrawal", "aa", "-8"),
+            ("withdrawal", "bb", "-8"),
+            ("withdrawal", "cc", "-5"),
+            ("withdrawal_refund", "cc", "5"),
+            ("withdrawal_refund", "bb", "7"),
+        ]
+        .map(|(cause, id, change)| v1::Movement {
+            cause: cause.to_owned(),
+            memo: format!("{id} to 0x11"),
+            balance_change: change.to_owned(),
+            ..Default::default()
+        });
+        let ids = part_ids(&movements, 2);
+        assert_eq!(ids, BTreeSet::from(["aa", "bb"].map(str::to_owned)));
+        assert_eq!(refunds(&movements, &ids).unwrap(), 7);
+        assert_eq!(refunds(&movements[..4], &ids).unwrap(), 0);
+        assert!(refunds(&movements[..1], &ids).is_err());
+    }
 }
