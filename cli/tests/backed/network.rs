@@ -60,6 +60,11 @@ impl Backed {
 
     /// Starts a transaction sender, whose log is `sender/log.txt` in the cluster's home.
     pub(crate) fn start_sender(&mut self) {
+        self.start_sender_with(&[]);
+    }
+
+    /// Starts a transaction sender with further options, whose paths are relative to `sender`.
+    pub(crate) fn start_sender_with(&mut self, options: &[&str]) {
         let line = format!(
             "--output json --cluster {} reserve send --chain-url {} --wallet ../sender.wallet \
              --poll-interval 500ms",
@@ -67,7 +72,8 @@ impl Backed {
             self.chain.url
         );
         let directory = self.cluster.home.path().join("sender");
-        self.sender = Some(Process::start(&directory, &Vec::from_iter(line.split(' '))));
+        let args = Vec::from_iter(line.split(' ').chain(options.iter().copied()));
+        self.sender = Some(Process::start(&directory, &args));
     }
 
     /// Runs a subcommand with a key file of the cluster's home.

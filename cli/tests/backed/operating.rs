@@ -6,7 +6,7 @@ use super::{
 };
 use crate::harness::{Process, until};
 use serde_json::{Value, json};
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Stdio};
 
 const ANN: &str = "ann.key";
 const OPERATOR: &str = "operator.key";
@@ -59,7 +59,12 @@ fn a_request_is_stopped_while_the_cluster_is_down(backed: &mut Backed, receiver:
     backed.cluster.coordinators.iter_mut().for_each(Process::kill);
 
     let pause = format!("reserve pause --data coordinator-1/data {}", paid(backed));
-    assert_eq!(backed.run(OPERATOR, &pause)["result"], "paused");
+    let with_key = format!(
+        "reserve pause --node-key coordinator-2/data/node.key --contract {} {}",
+        backed.contract,
+        paid(backed)
+    );
+    assert_eq!(backed.run(OPERATOR, &with_key)["result"], "paused");
     assert_eq!(backed.run(OPERATOR, &pause)["result"], "already_paused");
     let id = text(&contract(backed)["requests"][0]["id"]);
     let used = guardian_decides(backed, &format!("cancel {id}"));
@@ -121,6 +126,27 @@ fn operators_pause_cancel_resume_and_change_the_signers() {
     backed.assert_solvent();
 }
 
+/// Destroys the data of all coordinators, and restores it from the backup `monday`.
+fn restore_the_backup(backed: &mut Backed) {
+    let home = backed.cluster.home.path().to_owned();
+    for number in 1..=4 {
+        let key = home.join(format!("coordinator-{number}/data/node.key"));
+        fs::copy(key, home.join(format!("{number}.key"))).unwrap();
+    }
+    backed.cluster.coordinators.iter_mut().for_each(Process::lose_disk);
+    for number in 1..=4 {
+        let options = format!("--member {number}.key --data coordinator-{number}/data");
+        backed.run(OPERATOR, &format!("cluster restore monday --lose-later-entries {options}"));
+    }
+}
+
+fn start_the_restored_coordinators(backed: &mut Backed) {
+    // A backup lacks the ports that a coordinator has chosen, so they are named.
+    for coordinator in &mut backed.cluster.coordinators {
+        coordinator.succeed(&["--config", "../coordinator.toml"]);
+    }
+}
+
 #[test]
 fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
     let Some(mut backed) = Backed::start(&[], &["--signature-lifetime", "12s"]) else { return };
@@ -135,24 +161,17 @@ fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
     backed.run("bob.key", &format!("account withdraw 30 {receiver} --wait"));
     backed.run(ANN, &format!("account withdraw 20 {receiver} --wait"));
     assert_eq!(backed.chain.balance(&receiver), mai("49.6"));
-    let home = backed.cluster.home.path().to_owned();
-    for number in 1..=4 {
-        let key = home.join(format!("coordinator-{number}/data/node.key"));
-        fs::copy(key, home.join(format!("{number}.key"))).unwrap();
-    }
-    backed.cluster.coordinators.iter_mut().for_each(Process::lose_disk);
-    for number in 1..=4 {
-        let options = format!("--member {number}.key --data coordinator-{number}/data");
-        backed.run(OPERATOR, &format!("cluster restore monday --lose-later-entries {options}"));
-    }
+    restore_the_backup(&mut backed);
     backed.chain.control("finality stop");
-    // A backup lacks the ports that a coordinator has chosen, so they are named.
-    for coordinator in &mut backed.cluster.coordinators {
-        coordinator.succeed(&["--config", "../coordinator.toml"]);
-    }
+    start_the_restored_coordinators(&mut backed);
     assert_eq!(failure(&backed, OPERATOR, "reserve reconcile")["error"]["code"], "restoring");
     backed.chain.control("finality resume");
 
+    for (options, gap) in [("--wait", "30"), ("--spare-accounts", "50")] {
+        let planned = backed.run(OPERATOR, &format!("reserve reconcile --dry-run {options}"));
+        assert_eq!((&planned["result"], &planned["gap"]), (&json!("planned"), &json!(gap)));
+        assert_eq!(planned["proposal"], Value::Null);
+    }
     let proposed = backed.run(OPERATOR, "reserve reconcile --wait");
     assert_eq!((&proposed["result"], &proposed["gap"]), (&json!("open"), &json!("30")));
     assert_eq!(proposed["unexplained"].as_array().unwrap().len(), 2);
@@ -172,4 +191,78 @@ fn a_restore_pays_nothing_twice_and_its_gap_is_funded() {
     backed.run(ANN, &format!("{withdraw} --wait"));
     let balances = [&receiver, &backed.contract].map(|address| backed.chain.balance(address));
     assert_eq!((balances, backed.balance(ANN)), ([mai("129.4"), 0], 0));
+}
+
+/// Closes the network, admits Ann, and starts a transaction sender with a key that can only read.
+fn only_members_use_a_closed_network(backed: &mut Backed) {
+    backed.cluster.decide(&["admin", "membership", "required"]);
+    until("every coordinator refuses strangers", || {
+        backed.cluster.addresses().iter().all(|address| {
+            let args = ["--cluster", address.as_str(), "reserve", "status", "--key", ANN];
+            backed.cluster.attempt(&args).is_err()
+        })
+    });
+    // Ann gets no address, because she could not use the money that she would send there.
+    assert_eq!(failure(backed, ANN, "account pay-in")["error"]["code"], "network_closed");
+    let send = format!("reserve send --chain-url {} --wallet sender.wallet", backed.chain.url);
+    assert_eq!(failure(backed, ANN, &send)["error"]["code"], "network_closed");
+
+    let key = text(&backed.run(ANN, "account key")["key"]);
+    backed.cluster.decide(&["admin", "admit", &key]);
+    assert_eq!(backed.run(ANN, "account pay-in")["open"], true);
+    backed.run(ANN, "access add sender --role read --out reader.key");
+    backed.start_sender_with(&["--key", "../reader.key"]);
+}
+
+/// The first part is paid. The guardian cancels the other two, which would wait for days.
+fn a_withdrawal_above_the_cap_has_three_parts(backed: &Backed, receiver: &str) {
+    let withdraw = format!("account withdraw 24 {receiver} --wait");
+    let open = || backed.run(ANN, "account withdrawals")["withdrawals"].as_array().unwrap().clone();
+    let mut command = backed.cluster.command(&Vec::from_iter(withdraw.split(' ')));
+    let waiting = command.args(["--key", ANN]).stdout(Stdio::piped()).spawn().unwrap();
+    until("only the later parts are open", || open().len() == 2);
+    let queued = open();
+    for part in &queued {
+        assert_eq!((&part["status"], &part["amount"]), (&json!("queued"), &json!("8")));
+    }
+    let release_ms = |part: &Value| part["release_ms"].as_u64().unwrap();
+    assert_eq!(release_ms(&queued[1]) - release_ms(&queued[0]), 86_400_000);
+    assert_eq!((backed.chain.balance(receiver), backed.balance(ANN)), (mai("7.8"), mai("76")));
+
+    let ids = [text(&queued[0]["id"]), text(&queued[1]["id"])].join(" ");
+    guardian_decides(backed, &format!("cancel {ids}"));
+    let printed = String::from_utf8(waiting.wait_with_output().unwrap().stdout).unwrap();
+    let voided: Value = printed.lines().last().unwrap().parse().unwrap();
+    assert_eq!(voided["error"]["code"], "withdrawal_voided", "{voided}");
+    assert_eq!(
+        (&voided["parts"], &voided["fee"], &voided["refunded"]),
+        (&json!(3), &json!("0.6"), &json!("16"))
+    );
+    assert_eq!(backed.balance(ANN), mai("92"));
+}
+
+#[test]
+fn a_closed_network_splits_a_large_withdrawal_and_spares_its_account_after_a_restore() {
+    let options = (["--daily-cap", "10"], ["--signature-lifetime", "12s"]);
+    let Some(mut backed) = Backed::start(&options.0, &options.1) else { return };
+    let receiver = empty_wallet(&backed, "ann.wallet");
+    only_members_use_a_closed_network(&mut backed);
+    backed.pay_in(ANN, "100.1");
+    backed.run(OPERATOR, "cluster backup monday --data coordinator-1/data");
+    a_withdrawal_above_the_cap_has_three_parts(&backed, &receiver);
+
+    restore_the_backup(&mut backed);
+    start_the_restored_coordinators(&mut backed);
+    let planned = backed.run(OPERATOR, "reserve reconcile --wait --dry-run");
+    assert_eq!((&planned["result"], &planned["gap"]), (&json!("planned"), &json!("0")));
+    assert_eq!(backed.balance(ANN), mai("92"));
+    let proposed = backed.run(OPERATOR, "reserve reconcile --spare-accounts");
+    assert_eq!((&proposed["result"], &proposed["gap"]), (&json!("open"), &json!("8")));
+    backed.run("second.key", &format!("admin approve {}", text(&proposed["proposal"])));
+    assert_eq!(backed.balance(ANN), mai("100"));
+    assert_eq!(failure(&backed, OPERATOR, "reserve reconcile")["gap"], "8");
+
+    backed.chain.transfer(&backed.contract, "8");
+    until("the gap is funded", || ledger(&backed)["halts"] == json!([]));
+    assert_eq!(backed.chain.balance(&backed.contract), mai("100"));
 }
