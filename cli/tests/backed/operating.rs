@@ -265,4 +265,10 @@ fn a_closed_network_splits_a_large_withdrawal_and_spares_its_account_after_a_res
     backed.chain.transfer(&backed.contract, "8");
     until("the gap is funded", || ledger(&backed)["halts"] == json!([]));
     assert_eq!(backed.chain.balance(&backed.contract), mai("100"));
+
+    // The retired key cannot read the confirmation of its own replacement.
+    let address = backed.run(ANN, "account pay-in")["address"].clone();
+    backed.run(ANN, "account rotate next.key --yes");
+    assert_eq!(backed.run("next.key", "account pay-in")["address"], address);
+    assert_eq!(failure(&backed, ANN, "account pay-in")["error"]["code"], "key_retired");
 }

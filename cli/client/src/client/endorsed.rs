@@ -204,7 +204,7 @@ impl Client {
     /// Submits an envelope to one coordinator after the other, until f + 1 voters have signed its outcome.
     ///
     /// A refusal before the log has no signatures. It counts once f + 1 addresses have given one, or all that
-    /// the client has.
+    /// the client has, unless an earlier attempt has had no answer and may still be executed.
     pub(super) async fn submit_confirmed(
         &self,
         envelope: &v1::Envelope,
@@ -218,6 +218,7 @@ impl Client {
             payload_sha256: matrixai_protocol::sha256(&[&envelope.payload]).to_vec(),
         });
         let (mut refusers, mut last, mut is_sent) = (BTreeSet::new(), String::new(), false);
+        let mut is_unanswered = false;
         for position in self
             .order
             .positions()
@@ -238,9 +239,9 @@ impl Client {
                 Err(status)
                     if is_transient(&status) || status.code() == Code::FailedPrecondition =>
                 {
+                    is_unanswered |= may_have_executed(&status);
                     // A dishonest coordinator can keep an envelope that it claims to have rejected.
-                    is_sent |=
-                        may_have_executed(&status) || std::error::Error::source(&status).is_none();
+                    is_sent |= is_unanswered || std::error::Error::source(&status).is_none();
                     last = status.message().to_owned();
                     self.order.failed(position);
                     sleep(RETRY_PAUSE).await;
@@ -268,7 +269,16 @@ impl Client {
                 self.order.failed(position);
                 sleep(RETRY_PAUSE).await;
             } else if refusers.insert(position) && refusers.len() >= needed {
-                return claimed.map_err(|status| refused(&status));
+                if !is_unanswered {
+                    return claimed.map_err(|status| refused(&status));
+                }
+                let reason = match claimed {
+                    Ok(reply) => reply.outcomes[0].name.clone(),
+                    Err(status) => status.message().to_owned(),
+                };
+                let last =
+                    format!("one attempt had no answer, and later ones were refused: {reason}");
+                return Err(unknown_outcome_error(envelope, &last));
             }
         }
         Err(if is_sent || !refusers.is_empty() {

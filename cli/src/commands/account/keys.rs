@@ -1,7 +1,7 @@
 //! Key rotation, key recovery, key backup, and the choice of the account that receives earnings.
 
 use crate::{commands::CliContext, confirm, keys, output};
-use matrixai_client::{Client, Error, Result, convert, ids::IdKind};
+use matrixai_client::{Client, Error, ErrorKind, Result, convert, ids::IdKind};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -26,7 +26,7 @@ pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Resu
         new_key: next.public_key().to_vec(),
         possession: proof_of_possession(&client, &account, &next),
     };
-    client.submit_one(&signer, Kind::RotateKey(rotate)).await?;
+    replace_key(client, (&signer, &next), &account, Kind::RotateKey(rotate)).await?;
     print_new_key(context, &account, &next, file);
     Ok(())
 }
@@ -55,12 +55,33 @@ pub(super) async fn recover(
         possession: proof_of_possession(&client, &account, &next),
         recovery_key,
     };
-    client.submit_one(&signer, Kind::RecoverAccount(recover)).await?;
+    replace_key(client, (&signer, &next), &account, Kind::RecoverAccount(recover)).await?;
     output::note(
         "Jobs and volumes that were encrypted before this recovery cannot be decrypted with the new key.",
     );
     print_new_key(context, &account, &next, file);
     Ok(())
+}
+
+/// Submits a command that makes `next` the account's key. In a closed network, the key that signs it
+/// may then be unable to read the voters' confirmation, so the new key asks for the result.
+async fn replace_key(
+    client: Client,
+    (signer, next): (&Signer, &Signer),
+    account: &[u8],
+    command: Kind,
+) -> Result<()> {
+    match client.submit_one(signer, command).await {
+        Err(error) if error.kind() == ErrorKind::Unknown => {
+            let found = client.with_reader(next).account(account).await;
+            if found.is_ok_and(|found| found.key == next.public_key()) {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Sets the first recovery key of the account of `--key`.
