@@ -31,6 +31,9 @@ const OWN_TARGETS: &str = "matrixai";
 /// was not closed. The consensus crate examines those bytes itself, and reports a torn write or
 /// real damage.
 const QUIET_LOG_RECOVERY: &str = "raft_engine::file_pipe_log::pipe_builder=error";
+/// Keeps the level `trace` from applying to the HTTP client (`ureq` and `ureq_proto`). At that level it
+/// logs whole requests, and so the API key in `chain.url` and the credentials of the bucket.
+const QUIET_HTTP_CLIENT: &str = "ureq=error";
 
 /// The reason that logging or tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -71,11 +74,7 @@ impl Telemetry {
         collector: Option<&Collector>,
         data: &Path,
     ) -> Result<Self, TelemetryError> {
-        let levels = EnvFilter::try_new(format!("{QUIET_LIBRARIES},{QUIET_LOG_RECOVERY},{filter}"));
-        let levels = levels.map_err(|error| TelemetryError::Filter {
-            filter: filter.to_owned(),
-            what: error.to_string(),
-        })?;
+        let levels = log_levels(filter)?;
         let traces = collector
             .map(|to| Traces::start(to, "matrixai-coordinator", Some(data)))
             .transpose()?;
@@ -105,6 +104,15 @@ impl Telemetry {
     }
 }
 
+/// Parses the configured filter, which can override the defaults for a library by naming it.
+fn log_levels(filter: &str) -> Result<EnvFilter, TelemetryError> {
+    let directives = [QUIET_LIBRARIES, QUIET_LOG_RECOVERY, QUIET_HTTP_CLIENT, filter].join(",");
+    EnvFilter::try_new(directives).map_err(|error| TelemetryError::Filter {
+        filter: filter.to_owned(),
+        what: error.to_string(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -115,5 +123,15 @@ mod tests {
         let filter =
             Telemetry::start("matrixai=loud", None, Path::new("data")).unwrap_err().to_string();
         assert!(filter.contains("matrixai=loud"), "{filter}");
+    }
+
+    #[test]
+    fn the_level_trace_does_not_log_the_requests_of_the_http_client() {
+        let subscriber = tracing_subscriber::registry().with(log_levels("trace").unwrap());
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(tracing::enabled!(Level::TRACE));
+            assert!(!tracing::enabled!(target: "ureq::run", Level::DEBUG));
+            assert!(!tracing::enabled!(target: "ureq_proto::util", Level::TRACE));
+        });
     }
 }

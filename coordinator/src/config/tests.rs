@@ -169,3 +169,21 @@ fn there_is_no_default_chain_node_and_its_url_is_never_quoted() {
     }
     assert!(refused("data = \"/a\"\n[chain]\npoll_interval_ms = 0\n").contains("from 20 to 60000"));
 }
+
+#[test]
+fn syntax_errors_and_type_errors_name_their_place_without_quoting_a_secret() {
+    let url = "https://node.test/v3/hunter2";
+    for (toml, place) in [
+        (format!("[chain]\nurl = {url}\n"), "line 2"),
+        (format!("[chain]\nurl = \"{url}\n"), "line 2"),
+        (format!("[chain]\nurl = \"\"\nurl = \"{url}\"\n"), "line 3"),
+        (format!("[chain]\nurl = {url}\n"), "coordinator.toml"),
+        (format!("chain = \"{url}\"\n"), "`chain`"),
+        (format!("[chain]\npoll_interval_ms = \"{url}\"\n"), "poll_interval_ms"),
+    ] {
+        let refusal = refused(&toml);
+        assert!(refusal.contains(place) && !refusal.contains("hunter2"), "{refusal}");
+    }
+    let error = load("data = \"/a\"", &[("MATRIXAI__CHAIN", url)], &[]).unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
+}

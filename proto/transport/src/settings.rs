@@ -16,7 +16,7 @@ pub type Variables = Map<String, String>;
 pub enum ConfigError {
     /// The file is not valid TOML, or a key is unknown or has a value of the wrong type.
     #[error("configuration: {0}")]
-    Layers(#[from] config::ConfigError),
+    Layers(String),
     /// A setting has an invalid value.
     #[error("configuration key {key}: {what}")]
     Value {
@@ -25,6 +25,36 @@ pub enum ConfigError {
         /// A description of the problem with the setting, and its remedy.
         what: String,
     },
+}
+
+impl From<config::ConfigError> for ConfigError {
+    /// Keeps the position and the reason of an error, but not the text that it quotes. Settings such
+    /// as `chain.url` and `token` are secrets, and a service's errors go to its log.
+    fn from(error: config::ConfigError) -> Self {
+        let message = error.to_string();
+        Self::Layers(match error {
+            config::ConfigError::FileParse { .. } => without_excerpt(&message),
+            _ => without_string_value(&message),
+        })
+    }
+}
+
+/// Removes the excerpt of the file from a syntax error. Its lines start with `|` or `NUMBER |`.
+fn without_excerpt(message: &str) -> String {
+    let is_gutter = |letter: char| letter == ' ' || letter.is_ascii_digit();
+    let is_excerpt = |line: &str| line.trim_start_matches(is_gutter).starts_with('|');
+    let kept: Vec<&str> = message.lines().filter(|line| !is_excerpt(line)).collect();
+    // The library puts the name of the file on a line of its own.
+    kept.join(": ").replace(":  in ", " in ")
+}
+
+/// Removes the value from a type error of the form `invalid type: string "VALUE", expected …`.
+fn without_string_value(message: &str) -> String {
+    let removed = message.split_once("string \"").and_then(|(before, rest)| {
+        let (_, expected) = rest.rsplit_once("\", expected")?;
+        Some(format!("{before}string, expected{expected}"))
+    });
+    removed.unwrap_or_else(|| message.to_owned())
 }
 
 /// Loads all layers, with later ones overriding earlier ones. `defaults` is TOML, and `flags` are
