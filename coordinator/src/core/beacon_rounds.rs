@@ -7,9 +7,9 @@ use matrixai_proto::v1::{Beat, BeatShare, UpdateBeacon, update_beacon::Step};
 use matrixai_protocol::vrf::PROOF_BYTES;
 use matrixai_state::{
     State,
-    beacon::{BeaconVoter, EraReport},
+    beacon::{BeaconKey, BeaconVoter, EraReport},
     blocks::BlockStage,
-    ids::{Hash, Key, NodeId},
+    ids::{Hash, NodeId},
 };
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub(super) struct BeaconRounds {
     /// be valid.
     shares: BTreeMap<u64, (u64, [u8; PROOF_BYTES])>,
     /// The round number, the input and the threshold key for which this node last computed its share.
-    prepared: Option<(u64, Hash, Option<Key>)>,
+    prepared: Option<(u64, Hash, Option<BeaconKey>)>,
     /// The number of consecutive rounds of the randomness beacon that omitted this coordinator's
     /// contribution.
     omissions: u32,
@@ -108,11 +108,12 @@ impl BeaconRounds {
             self.shares.clear();
             return false;
         }
-        let number = next_round(state);
-        let round = (number, state.beacon_input(), state.beacon_key().map(|key| key.group_key));
-        if self.prepared == Some(round) || self.awaits_era(state) {
+        let (number, input, key) = (next_round(state), state.beacon_input(), state.beacon_key());
+        let prepared = self.prepared.as_ref().map(|(at, input, key)| (*at, *input, key.as_ref()));
+        if prepared == Some((number, input, key)) || self.awaits_era(state) {
             return false;
         }
+        let round = (number, input, key.cloned());
         if self.prepared.replace(round).is_some_and(|(before, ..)| before == number) {
             // The round's key or input has changed. The peers repeat their shares in every status.
             self.shares.clear();

@@ -164,6 +164,25 @@ fn a_key_with_an_invalid_share_is_dropped_before_its_first_round() {
 }
 
 #[test]
+fn a_running_voter_decrypts_a_new_key_that_has_the_group_key_of_an_earlier_one() {
+    let (mut world, mut voter) = (World::new(&TestGenesis::default()), beacon_voter(1));
+    deal_falsely(&mut world, 3, 0);
+    world.generate_beacon_key(&[2]);
+    assert!(try_round(&mut world, &[2, 3]));
+    let group_key = world.state.beacon_key().unwrap().group_key;
+    assert_eq!(voter.prove(&world.state), None);
+    // The same voters return, and the same dealers share the same secrets with other dealings.
+    add_voter(&mut world);
+    world.generate_beacon_key(&[2, 3, 4]);
+    run_lines(&mut world, "admin: propose do=remove node=4 => done");
+    world.generate_beacon_key(&[2, 3]);
+    assert!(try_round(&mut world, &[2, 3]));
+    assert_eq!(world.state.beacon_key().unwrap().group_key, group_key);
+    assert!(world.state.is_beacon_share(NodeId(1), &voter.prove(&world.state).unwrap()));
+    assert_eq!(voter.due_update(&world.state, FIRST_ERA, world.now_ms), None);
+}
+
+#[test]
 fn a_dealer_cannot_force_a_new_key_by_convicting_itself() {
     let mut world = World::new(&TestGenesis::default());
     deal_falsely(&mut world, 3, 2);

@@ -3,7 +3,7 @@
 
 use super::keys;
 use crate::{
-    ids::{Hash, Key, NodeId},
+    ids::{Hash, NodeId},
     rows::beacon::{BeaconKey, EraReport},
     state::State,
 };
@@ -16,8 +16,9 @@ use std::fmt;
 pub struct BeaconVoter {
     node: NodeId,
     seed: [u8; 32],
-    /// The decrypted shares of the current and the next key, by their group keys.
-    shares: Vec<(Key, Result<KeyShare, Complaint>)>,
+    /// The current and the next key, each with its decrypted share. The group key does not identify
+    /// a key: if an earlier set of voters returns, a dealer can share the same secret differently.
+    shares: Vec<(BeaconKey, Result<KeyShare, Complaint>)>,
 }
 
 impl BeaconVoter {
@@ -86,17 +87,17 @@ impl BeaconVoter {
         key: &BeaconKey,
     ) -> Option<&Result<KeyShare, Complaint>> {
         let position = key.position(self.node)?;
-        if self.shares.iter().all(|(of, _)| *of != key.group_key) {
-            let is_stored = |of: &Key| state.beats.keys.iter().any(|(_, key)| key.group_key == *of);
+        if self.shares.iter().all(|(of, _)| of != key) {
+            let is_stored = |of: &BeaconKey| state.beats.keys.iter().any(|(_, key)| key == of);
             self.shares.retain(|(of, _)| is_stored(of));
             let dealings = key.dealings.iter().filter_map(|(dealer, dealing)| {
                 key.position(*dealer).map(|dealer| (dealer, dealing.as_slice()))
             });
             let dealings: Vec<(usize, &[u8])> = dealings.collect();
             let share = key.parameters(state).key_share((position, &self.seed), &dealings);
-            self.shares.push((key.group_key, share));
+            self.shares.push((key.clone(), share));
         }
-        self.shares.iter().find(|(of, _)| *of == key.group_key).map(|(_, share)| share)
+        self.shares.iter().find(|(of, _)| of == key).map(|(_, share)| share)
     }
 }
 
