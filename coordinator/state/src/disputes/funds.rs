@@ -225,6 +225,9 @@ pub(super) fn bond_for_cost(row: &DisputeRow, side: Side) -> Money {
 
 /// Returns the pay that a party is about to forfeit, and frees it from a training's hold as far as the
 /// shortfall has not done so. The buyer then has it in its balance, where it can go into escrow.
+///
+/// A dear verifier can bill more than the hold contains. The excess is not returned, because the escrow
+/// would take it from money that the buyer has never reserved for the job.
 pub(super) fn free_pay(
     state: &mut State,
     ctx: &mut Context,
@@ -241,7 +244,7 @@ pub(super) fn free_pay(
     let pay = earning::job_pay(job, machine);
     let freed = pay.saturating_sub(shortfall.0).at_most(forfeit(state, row, side));
     free_from_hold(state, ctx, row.job, freed);
-    pay
+    pay.at_most(freed.checked_add(shortfall.0).unwrap_or(Money::MAX))
 }
 
 fn free_from_hold(state: &mut State, ctx: &mut Context, job: JobId, amount: Money) {
