@@ -226,6 +226,24 @@ pub(crate) fn revoke(
     Ok(Outcome::DONE)
 }
 
+/// Sets the daily budgets of all members of a recovered account to zero. The ledger cannot tell which members
+/// and keys a thief has added, and revoking them all would lock the whole team out of its jobs.
+pub(crate) fn clear_budgets(state: &mut State, ctx: &mut Context, account: AccountId) {
+    let funded = state.members_after(account, "").filter(|row| !row.terms.daily_budget.is_zero());
+    let numbers: Vec<MemberNumber> = funded.map(|row| row.number).collect();
+    for number in &numbers {
+        if let Some(row) = state.access.members.get_mut(number) {
+            row.terms.daily_budget = Money::ZERO;
+        }
+    }
+    if !numbers.is_empty() {
+        let text = format!(
+            "The members of account {account} have no daily budgets until its new key grants them again."
+        );
+        ctx.event("access.budgets_cleared", account, text);
+    }
+}
+
 fn remove(state: &mut State, number: MemberNumber) {
     let Some(row) = state.access.members.remove(&number) else { return };
     cancel_timers(state, &row);

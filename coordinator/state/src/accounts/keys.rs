@@ -5,6 +5,7 @@
 //! which was derived from its first key, and its machines keep their keys.
 
 use crate::{
+    access::members,
     command::{
         CreateAccount,
         keys::{RecoverAccount, RotateKey, SetPayout},
@@ -90,9 +91,12 @@ pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount
         .key_changes
         .insert(cmd.account, KeyChanges { recovered, recovered_by: Some(ctx.key), ..changes });
     replace(state, ctx, cmd.account, cmd.new_key);
-    // A thief's payout account would go on receiving money that can leave the network.
-    if state.is_backed() && state.payout(cmd.account).is_some() {
-        set_payout(state, ctx, cmd.account, &SetPayout { to: None });
+    // A thief's payout account and delegated keys would go on taking money that can leave the network.
+    if state.is_backed() {
+        if state.payout(cmd.account).is_some() {
+            set_payout(state, ctx, cmd.account, &SetPayout { to: None });
+        }
+        members::clear_budgets(state, ctx, cmd.account);
     }
     ctx.keep_envelope(cmd.account.0, false);
     if let (Some(key), Some(row)) = (cmd.recovery_key, state.accounts.rows.get_mut(&cmd.account)) {
