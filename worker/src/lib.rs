@@ -182,8 +182,9 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
 /// Fails if the worker cannot start. A lost connection is not an error, because the worker
 /// reconnects indefinitely.
 pub fn run(config: Config) -> Result<(), Error> {
-    let filter =
-        tracing_subscriber::EnvFilter::new(format!("{QUIET_LIBRARIES},{}", config.log.level));
+    // At the level `trace`, the HTTP client would log presigned URLs and credentials.
+    let directives = format!("{QUIET_LIBRARIES},ureq=error,{}", config.log.level);
+    let filter = tracing_subscriber::EnvFilter::new(directives);
     // Ignore the error, because the embedding program may have set up logging already.
     tracing_subscriber::fmt()
         .with_env_filter(filter)

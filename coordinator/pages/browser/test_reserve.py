@@ -120,3 +120,13 @@ def test_a_newcomer_pays_in_and_withdraws(backed: BackedNetwork, visit: Callable
     user.looks("backed-economy")
     audit = backed.operator.run("audit", "--from", "genesis", "--chain-url", backed.url)["reserve"]
     assert (audit["chain"]["balance"], audit["chain"]["difference"]) == ("22.5", None)
+
+    # Tokens for a key that has been replaced would be lost, because it can never open an account.
+    def is_offered_an_address(file: str) -> bool:
+        key = backed.operator.run("account", "key", "--key", file)["key"]
+        cookie = f"key{backed.web.rpartition(':')[2]}={key}"
+        return 'id="pay-in"' in visit(backed.web).page.request.get(f"{backed.web}/account", headers={"cookie": cookie}).text()
+
+    backed.operator.run("account", "rotate", "3.key", "--key", "2.key")
+    backed.operator.run("account", "rotate", "4.key", "--key", "3.key")
+    assert [is_offered_an_address(file) for file in ("2.key", "3.key", "new.key")] == [False, False, True]

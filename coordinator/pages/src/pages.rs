@@ -19,7 +19,7 @@ pub(crate) mod market;
 pub(crate) mod members;
 pub(crate) mod network;
 pub(crate) mod new_job;
-mod newcomer;
+pub(crate) mod newcomer;
 mod orders;
 pub(crate) mod owner_controls;
 pub(crate) mod pools;

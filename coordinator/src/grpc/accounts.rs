@@ -146,7 +146,10 @@ pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Statu
         Some(Signer::Machine(..) | Signer::Delegate(..) | Signer::Node(_)) | None => state
             .delegated_key(&key)
             .and_then(|_| state.account_of_key(&key))
-            .ok_or_else(|| Status::not_found("no account has this key")),
+            .ok_or_else(|| match state.knows_key(&key) {
+                true => Status::not_found(matrixai_pages::USED_KEY),
+                false => Status::not_found("no account has this key"),
+            }),
     }
 }
 

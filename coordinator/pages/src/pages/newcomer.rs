@@ -14,6 +14,10 @@ use matrixai_proto::v1::{self, accounts_client::AccountsClient, cluster_client::
 use matrixai_protocol::{ids, money};
 use matrixai_views::mai;
 
+/// The message of NOT_FOUND for a key that the ledger has seen before, such as a replaced one.
+pub const USED_KEY: &str =
+    "no account has this key, which has been used before and cannot open one";
+
 pub(super) async fn page(context: &RequestContext) -> Result<Page> {
     let mut sign_up = keys::sign_up_page(context);
     let Some(backing) = &context.genesis.backing else { return Ok(sign_up) };
@@ -22,7 +26,7 @@ pub(super) async fn page(context: &RequestContext) -> Result<Page> {
     let needs_money = money::units(&minimum) > 0;
     let requirement =
         format!("An account of this network must keep a balance of {} MAI.", mai(&minimum));
-    let key = context.key.as_deref().and_then(|key| key.try_into().ok());
+    let key: Option<&[u8; 32]> = context.key.as_deref().and_then(|key| key.try_into().ok());
     let Some((cluster, key)) = context.status.cluster_id.as_slice().try_into().ok().zip(key) else {
         if needs_money {
             // The wallet looks for this element, and then does not try to open the account.
@@ -37,8 +41,13 @@ pub(super) async fn page(context: &RequestContext) -> Result<Page> {
     let account = ids::account_id(cluster, key).to_vec();
     let request = v1::GetAccountRequest { account: account.clone() };
     let existing = optional(ask!(context.site, AccountsClient.get_account, request))?;
+    let request = v1::GetAccountRequest { account: key.to_vec() };
+    let is_used = match ask!(context.site, AccountsClient.get_account, request) {
+        Err(status) if status.message() == USED_KEY => true,
+        found => optional(found)?.is_some(),
+    };
     // If another key has replaced this one, a payment would go to an account that the visitor cannot use.
-    if existing.as_ref().is_some_and(|row| !row.key.is_empty()) {
+    if is_used || existing.as_ref().is_some_and(|row| !row.key.is_empty()) {
         return Ok(sign_up);
     }
     let pay_in = reserve::pay_in(context, backing, &account).await?.content;

@@ -226,7 +226,7 @@ pub(super) fn bond_for_cost(row: &DisputeRow, side: Side) -> Money {
 /// Returns the pay that a party is about to forfeit, and frees it from a training's hold as far as the
 /// shortfall has not done so. The buyer then has it in its balance, where it can go into escrow.
 ///
-/// A dear verifier can bill more than the hold contains. The excess is not returned, because the escrow
+/// An expensive verifier can bill more than the hold contains. The excess is not returned, because the escrow
 /// would take it from money that the buyer has never reserved for the job.
 pub(super) fn free_pay(
     state: &mut State,
