@@ -15,7 +15,7 @@ wanted=$(cat Cargo.toml Cargo.lock src/*.rs ../../proto/chain/contracts/token.bi
 
 echo "Building $program"
 # Cargo judges this package by modification times, which say nothing about another checkout that shares the cache.
-cargo clean --quiet --locked --target-dir "$target" --package matrixai-local-chain
+rm -rf "$target"/*/build/matrixai-local-chain
 cargo build --quiet --locked --target-dir "$target" "$@"
 # Renaming leaves a running chain undisturbed.
 cp "$target/debug/matrixai-local-chain" "$program.new"
