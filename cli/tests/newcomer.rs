@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{PROGRAM, Process, images, needs, person::Person};
+use matrixai_devices::MOCK_DRIVER_ENV;
+use matrixai_kernels::gpu::MockDriver;
 use serde_json::{Value, json};
 use std::{
     io::{BufRead as _, BufReader},
@@ -149,6 +151,10 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     };
     let mut command = renter.command(PROGRAM);
     command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
+    // On a computer with a GPU, the training on a table must still find its machines.
+    let mock = home.path().join("mock");
+    let driver = MockDriver::new(Path::new(env!("CARGO_TARGET_TMPDIR")), &mock).unwrap();
+    command.env(MOCK_DRIVER_ENV, driver.library());
     let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     let mut notes = BufReader::new(up.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     let message: Vec<String> =
