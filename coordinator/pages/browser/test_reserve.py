@@ -105,6 +105,8 @@ def test_a_newcomer_pays_in_and_withdraws(backed: BackedNetwork, visit: Callable
     user.sees("checksum", "#withdraw [role=alert]")
     withdraw(user, address, "15")
     user.sees("your own pay-in address", "#withdraw [role=alert]")
+    withdraw(user, "0x" + get(f"{backed.web}/api/pay-in/{account}")["account"], "15")
+    user.sees("the id of an account", "#withdraw [role=alert]")
     withdraw(user, RECEIVER, "15")
     user.sees("The fee is 0.4 MAI, so the receiver gets 14.6 TEST on chain 31337.", "dialog")
     user.signs(f"Withdraw 15 MAI to the address {RECEIVER.lower()}")

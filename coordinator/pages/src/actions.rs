@@ -86,6 +86,7 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
             (Kind::SetPayout(v1::SetPayout { to }), "/account")
         }
         withdrawal_form::ACTION => {
+            withdrawal_form::check_receiver(context, form).await?;
             let withdrawal = WithdrawalForm::parse(&context.genesis, form)?;
             (withdrawal.command(&context.own_id())?, "/account#withdrawals")
         }

@@ -4,14 +4,38 @@
 use crate::{
     form::Form,
     problem::{PageError, Result, sentence},
+    request_context::{RequestContext, optional},
+    site::ask,
     units,
 };
 use matrixai_chain::{Address, Units, pay_in_address_of};
-use matrixai_proto::v1::{self, command::Kind};
+use matrixai_proto::v1::{self, accounts_client::AccountsClient, command::Kind};
 use matrixai_protocol::money;
 
 /// The name of the form's action.
 pub(crate) const ACTION: &str = "withdraw-tokens";
+
+/// Checks that the field `receiver` is not an account's id, which has as many digits as an address.
+///
+/// # Errors
+/// Fails if an account has this id, because nobody has a key for the same address on the chain.
+pub(crate) async fn check_receiver(context: &RequestContext, form: &Form) -> Result<()> {
+    let Ok(account) = hex::decode(form.text("receiver").trim_start_matches("0x")) else {
+        return Ok(());
+    };
+    if Address::from_slice(&account).is_none_or(|address| address == Address::ZERO) {
+        return Ok(());
+    }
+    let request = v1::GetAccountRequest { account };
+    match optional(ask!(context.site, AccountsClient.get_account, request))? {
+        Some(_) => Err(PageError::bad_request(
+            "This is the id of an account and not an address on the chain, so the tokens would be \
+             lost. To pay that account, use the form that sends money, or `matrixai account \
+             transfer`.",
+        )),
+        None => Ok(()),
+    }
+}
 
 /// A validated withdrawal.
 #[derive(Debug)]

@@ -160,14 +160,42 @@ pub fn halt_text(halt: &str) -> &str {
     }
 }
 
-/// Describes the status of an open withdrawal.
-pub fn withdrawal_status_text(withdrawal: &v1::Withdrawal) -> &str {
-    match withdrawal.status.as_str() {
+/// Describes what an open withdrawal is waiting for.
+pub fn withdrawal_status_text(
+    withdrawal: &v1::Withdrawal,
+    reserve: &v1::GetReserveReply,
+) -> String {
+    let is_paused = reserve.halts.iter().any(|halt| halt == "paused");
+    let is_due = withdrawal.due_s.saturating_mul(1_000) <= reserve.now_ms;
+    let text = match withdrawal.status.as_str() {
         "queued" => "queued for the daily cap",
-        "signing" => "being signed and submitted",
-        "requested" => "waiting for the contract's delay and the payment",
+        "signing" | "requested" if is_paused => "waiting for the guardians to resume the contract",
+        "signing" if !reserve.halts.is_empty() => "waiting for the halt of withdrawals to end",
+        "signing" => return signing_text(withdrawal.signatures.len(), reserve),
+        "requested" if is_due => {
+            "due, and waiting for a transaction sender, the chain's finality or the daily cap, \
+             which renews at midnight UTC"
+        }
+        "requested" => "waiting for the contract's delay",
         "unexplained" => "found on the chain but not in the ledger",
         other => other,
+    };
+    text.to_owned()
+}
+
+/// Describes a withdrawal whose request the ledger has not seen on the finalised chain yet.
+fn signing_text(signatures: usize, reserve: &v1::GetReserveReply) -> String {
+    let needed = reserve.signers.as_ref().map_or(1, |set| set.threshold as usize);
+    let readers = reserve.reporters.iter().filter(|of| of.observation.is_some()).count();
+    let stage = if signatures < needed {
+        format!("waiting for the coordinators' signatures ({signatures} of {needed})")
+    } else {
+        "signed, and waiting for a transaction sender and the chain's finality".to_owned()
+    };
+    if readers < needed {
+        format!("{stage}; too few coordinators can read the chain")
+    } else {
+        stage
     }
 }
 
@@ -206,4 +234,37 @@ fn signers(set: Option<&v1::SignerSet>) -> Value {
 
 fn nonzero(number: u64) -> Option<u64> {
     (number > 0).then_some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_of_a_withdrawal_says_what_it_waits_for() {
+        let text = |status: &str, signatures, due_s, readers, halts: &[&str]| {
+            let withdrawal = v1::Withdrawal {
+                status: status.to_owned(),
+                signatures: vec![v1::ReserveSignature::default(); signatures],
+                due_s,
+                ..Default::default()
+            };
+            let observation = Some(v1::ChainObservation::default());
+            let reserve = v1::GetReserveReply {
+                now_ms: 10_000,
+                halts: halts.iter().map(|halt| (*halt).to_owned()).collect(),
+                signers: Some(v1::SignerSet { threshold: 3, ..Default::default() }),
+                reporters: vec![v1::ChainReporter { observation, ..Default::default() }; readers],
+                ..Default::default()
+            };
+            withdrawal_status_text(&withdrawal, &reserve)
+        };
+        assert!(text("signing", 2, 0, 4, &[]).ends_with("signatures (2 of 3)"));
+        assert!(text("signing", 0, 0, 2, &[]).ends_with("can read the chain"));
+        assert!(text("signing", 3, 0, 4, &[]).starts_with("signed, and waiting"));
+        assert!(text("signing", 0, 0, 4, &["paused"]).contains("resume the contract"));
+        assert!(text("signing", 0, 0, 4, &["shortfall"]).contains("halt"));
+        assert!(text("requested", 0, 11, 4, &[]).ends_with("the contract's delay"));
+        assert!(text("requested", 0, 10, 4, &[]).ends_with("renews at midnight UTC"));
+    }
 }

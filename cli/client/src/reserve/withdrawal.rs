@@ -2,19 +2,21 @@
 
 use super::Terms;
 use crate::{
-    Client, Error, Result, Signer,
+    Client, Error, Result, Signer, ask,
     duration::format_approx,
     money::{mai, parse_mai, units},
 };
 use matrixai_chain::Address;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar::DAY_MS;
-use matrixai_views::{chain_name, halt_text};
+use matrixai_views::{chain_name, halt_text, tokens_as_mai};
 
 /// The most parts into which the ledger splits one withdrawal.
 const PARTS_MAX: u128 = 64;
 /// The only halt during which the ledger still accepts withdrawals.
 const PAUSED: &str = "paused";
+/// The part of a coordinator's NOT_FOUND message that identifies a key that once had an account.
+const USED_KEY: &str = "has been used before";
 
 /// An address that a user has entered as the receiver of withdrawals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +29,15 @@ impl Receiver {
     /// # Errors
     /// Fails with the name `bad_address`.
     pub fn parse(text: &str, allows_no_checksum: bool) -> Result<Self> {
+        if text.len() == 40 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(bad_address(format!(
+                "{text} has the form of an account's id, and is not an address on the chain"
+            ))
+            .with_hint(
+                ": use `account transfer` to pay an account, or copy the whole address from your \
+                 wallet",
+            ));
+        }
         let address = text.parse::<Address>().map_err(|error| bad_address(error.to_string()))?;
         if !allows_no_checksum && address.to_string() != text {
             return Err(bad_address(format!(
@@ -76,7 +87,10 @@ impl WithdrawalAmount {
     /// # Errors
     /// Fails like [`parse_mai`].
     pub fn parse(text: &str) -> Result<Self> {
-        if text == "all" { Ok(Self::All) } else { parse_mai(text).map(Self::Exactly) }
+        if text == "all" {
+            return Ok(Self::All);
+        }
+        parse_mai(text).map(Self::Exactly).map_err(|error| error.with_detail(", or the word `all`"))
     }
 }
 
@@ -95,6 +109,11 @@ pub struct WithdrawalPlan {
     /// The amount of all accounts' open withdrawals, if the daily cap cannot cover them together
     /// with the first part. Otherwise it is 0.
     pub competing: u128,
+    /// Whether other withdrawals may leave too little of today's cap for the first part. The ledger
+    /// does not record the day of a payment, so all payments so far count as today's.
+    pub may_wait_for_cap: bool,
+    /// Whether the account's automatic withdrawals have the same receiver, so that a refund ends them.
+    pub has_automatic_rule: bool,
     /// The amount of this account's open withdrawals to the same receiver. It reveals an earlier
     /// attempt that has succeeded although it was interrupted.
     pub already_open: u128,
@@ -149,6 +168,12 @@ impl WithdrawalPlan {
                 "Open withdrawals of {} MAI share the daily cap with it, and may delay it by days.",
                 mai(self.competing)
             ));
+        } else if self.may_wait_for_cap {
+            lines.push(format!(
+                "All withdrawals share a daily cap of {} MAI. If too little of it is left, the \
+                 payment waits until the cap renews at midnight UTC.",
+                tokens_as_mai(&self.backing, self.backing.daily_cap_tokens)
+            ));
         }
         if self.already_open > 0 {
             lines.push(format!(
@@ -189,11 +214,17 @@ impl Client {
     ) -> Result<WithdrawalPlan> {
         let backing = self.require_backing().await?;
         let (terms, account) = (Terms::of(&backing)?, self.owned_account(signer).await?);
-        let receiver = receiver.checked(&terms, &account.id)?;
+        let receiver = self.usable_receiver(receiver, &terms, &account.id).await?;
         let minimum = units(&self.policy().await?.minimum_balance);
         let spendable = units(&account.balance).saturating_sub(minimum);
         let unit = terms.units.minor_per_token_unit();
         let amount = match amount {
+            WithdrawalAmount::All if spendable < unit => {
+                let reasons = withheld_text(&account, minimum);
+                return Err(bad_withdrawal(format!(
+                    "the account has nothing to withdraw{reasons}"
+                )));
+            }
             WithdrawalAmount::All => spendable - spendable % unit,
             WithdrawalAmount::Exactly(amount) => amount,
         };
@@ -208,8 +239,11 @@ impl Client {
         }
         let (cap, open) =
             (terms.units.to_minor(backing.daily_cap_tokens), units(&reserve.withdrawing));
-        let earlier = self.withdrawals(&account.id).await?.withdrawals;
-        let already_open = (earlier.into_iter().filter_map(|part| part.terms))
+        let demand = open.saturating_add(amount.min(cap));
+        let earlier = self.withdrawals(&account.id).await?;
+        let has_automatic_rule = (earlier.automatic.as_ref())
+            .is_some_and(|rule| Address::from_slice(&rule.receiver) == Some(receiver));
+        let already_open = (earlier.withdrawals.into_iter().filter_map(|part| part.terms))
             .filter(|part| Address::from_slice(&part.receiver) == Some(receiver))
             .map(|part| terms.units.to_minor(part.amount_tokens))
             .fold(0, u128::saturating_add);
@@ -219,7 +253,9 @@ impl Client {
             amount,
             fee: u128::from(parts) * terms.units.to_minor(backing.withdrawal_fee_tokens),
             parts,
-            competing: if open.saturating_add(amount.min(cap)) > cap { open } else { 0 },
+            competing: if demand > cap { open } else { 0 },
+            may_wait_for_cap: demand.saturating_add(units(&reserve.paid_out)) > cap,
+            has_automatic_rule,
             already_open,
             is_paused: !reserve.halts.is_empty(),
             backing,
@@ -238,36 +274,80 @@ impl Client {
     ) -> Result<(v1::SetAutoWithdrawal, String)> {
         let backing = self.require_backing().await?;
         let (terms, account) = (Terms::of(&backing)?, self.owned_account(signer).await?);
-        let receiver = spec.receiver.checked(&terms, &account.id)?;
+        let receiver = self.usable_receiver(spec.receiver, &terms, &account.id).await?;
         let fee = terms.units.to_minor(backing.withdrawal_fee_tokens);
         if spec.threshold <= fee {
             return Err(too_small("the threshold", spec.threshold, fee));
         }
-        let summary = format!(
-            "Whenever your account can spend at least {} MAI, all but {} MAI are withdrawn to \
+        let withdrawn = match spec.keep {
+            0 => "all of it is".to_owned(),
+            keep => format!("all but {} MAI are", mai(keep)),
+        };
+        let mut summary = format!(
+            "Whenever your account can spend at least {} MAI, {withdrawn} withdrawn to \
              {receiver} as {} on {}.\nEach withdrawal costs {} MAI, takes at least {} and cannot \
              be cancelled.",
             mai(spec.keep.saturating_add(spec.threshold)),
-            mai(spec.keep),
             backing.symbol,
             chain_name(backing.chain_id),
             mai(fee),
             format_approx(backing.delay_s)
         );
+        let economical = fee.saturating_mul(10);
+        if spec.threshold < economical {
+            summary.push_str(&format!(
+                "\nThe fee can take more than a tenth of each withdrawal. A threshold of at least \
+                 {} MAI avoids that.",
+                mai(economical)
+            ));
+        }
         let (threshold, keep) = (spec.threshold.to_string(), spec.keep.to_string());
         Ok((v1::SetAutoWithdrawal { receiver: receiver.to_vec(), threshold, keep }, summary))
     }
 
+    /// Returns the receiver's address, unless it is unusable or is really the id of an account.
+    async fn usable_receiver(
+        &self,
+        receiver: Receiver,
+        terms: &Terms,
+        account: &[u8],
+    ) -> Result<Address> {
+        let address = receiver.checked(terms, account)?;
+        match self.confirmed_account(&address.0).await {
+            Ok(_) => Err(Error::refused(format!(
+                "{} is the id of an account and not an address on the chain, so the tokens would \
+                 be lost",
+                hex::encode(address.0)
+            ))
+            .with_hint(": use `account transfer` to pay an account")
+            .named("bad_receiver")),
+            Err(error) if error.name() == "not_found" => Ok(address),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Asks one coordinator about a key, because a confirmed read does not say why it has no account.
+    async fn account_of_key(&self, signer: &Signer) -> Result<v1::Account> {
+        let request = v1::GetAccountRequest { account: signer.public_key().to_vec() };
+        ask!(self, accounts_client::AccountsClient.get_account, request)
+    }
+
     /// Returns the account whose own key this is.
     async fn owned_account(&self, signer: &Signer) -> Result<v1::Account> {
-        let account = self.confirmed_account(&signer.public_key()).await.map_err(|error| {
-            match error.name() {
-                "not_found" => Error::refused("this key has no open account")
-                    .with_hint(": `account pay-in` opens one, and --key selects another key")
-                    .named("unknown_signer"),
-                _ => error,
+        let account = match self.confirmed_account(&signer.public_key()).await {
+            Err(error) if error.name() == "not_found" => {
+                let reply = self.account_of_key(signer).await;
+                let error = if reply.is_err_and(|error| error.message().contains(USED_KEY)) {
+                    Error::refused("this key has been replaced or revoked")
+                        .with_hint(": give the account's current key with --key")
+                } else {
+                    Error::refused("this key has no open account")
+                        .with_hint(": `account pay-in` opens one, and --key selects another key")
+                };
+                return Err(error.named("unknown_signer"));
             }
-        })?;
+            found => found?,
+        };
         if account.member.is_some() || !account.key_status.is_empty() {
             return Err(Error::refused("a delegated key cannot withdraw")
                 .with_hint(": give the account's own key with --key")
@@ -317,7 +397,14 @@ fn bad_withdrawal(message: String) -> Error {
 }
 
 fn insufficient_funds(account: &v1::Account, spendable: u128, minimum: u128) -> Error {
-    let mut message = format!("the account can withdraw at most {} MAI", mai(spendable));
+    let reasons = withheld_text(account, minimum);
+    Error::refused(format!("the account can withdraw at most {} MAI{reasons}", mai(spendable)))
+        .named("insufficient_funds")
+}
+
+/// Continues a message with the reasons for which a part of the account's money cannot be withdrawn.
+fn withheld_text(account: &v1::Account, minimum: u128) -> String {
+    let mut message = String::new();
     if minimum > 0 {
         message.push_str(&format!(", because it must keep {} MAI", mai(minimum)));
     }
@@ -328,5 +415,5 @@ fn insufficient_funds(account: &v1::Account, spendable: u128, minimum: u128) -> 
             mai(locked)
         ));
     }
-    Error::refused(message).named("insufficient_funds")
+    message
 }

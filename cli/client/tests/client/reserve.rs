@@ -44,7 +44,13 @@ fn listing(market: Market, withdrawals: Vec<v1::Withdrawal>) -> Market {
 }
 
 fn backed(balance: &str) -> Market {
+    let buyer = v1::Account { id: id(BUYER), balance: wire(balance), ..Default::default() };
     let market = Market::new([]).genesis(&genesis()).account(BUYER, balance);
+    // A plan also looks up its receiver, which is not the id of a named account.
+    let market = market.answer("Accounts/GetAccount", move |of: v1::GetAccountRequest| {
+        let is_buyer = of.account.len() == 32 || of.account == buyer.id;
+        is_buyer.then(|| buyer.clone()).ok_or_else(|| Status::not_found("no account"))
+    });
     listing(reporting(market, Default::default()), Vec::new())
 }
 
@@ -65,7 +71,8 @@ fn address_of(account: &[u8]) -> Address {
 
 #[test]
 fn a_delegated_key_gets_the_pay_in_address_of_its_team_and_cannot_withdraw() {
-    let cluster = backed("100").delegated_key("5").start();
+    let market = Market::new([]).genesis(&genesis()).account(BUYER, "100");
+    let cluster = reporting(market, Default::default()).delegated_key("5").start();
     let target = cluster.run(cluster.client.own_pay_in_target(&cluster.signer)).unwrap();
     assert_eq!((target.address, target.is_open), (address_of(&id(BUYER)), true));
     assert_refused(
@@ -225,7 +232,12 @@ fn amounts_are_whole_units_above_the_fee_and_leave_the_minimum_balance() {
     ] {
         assert_refused(plan(&cluster, amount, WALLET), name, text);
     }
-    assert_eq!(plan(&backed("0").start(), "all", WALLET).unwrap_err().name(), "bad_withdrawal");
+    assert_refused(
+        plan(&backed("0").start(), "all", WALLET),
+        "bad_withdrawal",
+        "the account has nothing to withdraw",
+    );
+    assert!(WithdrawalAmount::parse("max").unwrap_err().message().ends_with("the word `all`"));
 }
 
 #[test]
@@ -277,7 +289,42 @@ fn automatic_withdrawals_need_a_threshold_above_the_fee() {
     let (rule, summary) = plan("50").unwrap();
     assert_eq!((rule.threshold, rule.keep), (wire("50"), wire("5")));
     assert!(summary.starts_with("Whenever your account can spend at least 55 MAI, all but 5 MAI"));
+    assert!(!plan("5").unwrap().1.contains("a tenth"));
+    assert!(plan("4.9").unwrap().1.contains("a tenth"));
     assert_eq!(plan("0.5").unwrap_err().name(), "bad_withdrawal");
+}
+
+#[test]
+fn a_plan_names_the_cap_if_earlier_payments_may_have_used_it() {
+    let names_cap = |paid_out: &str| {
+        let reserve = v1::GetReserveReply { paid_out: wire(paid_out), ..Default::default() };
+        let plan = plan(&reporting(backed("150"), reserve).start(), "150", WALLET).unwrap();
+        plan.summary().contains("renews at midnight UTC")
+    };
+    assert_eq!([names_cap("850"), names_cap("882")], [false, true]);
+}
+
+#[test]
+fn an_account_id_is_refused_as_a_receiver() {
+    let bare = Receiver::parse(&hex::encode(id(BUYER)), true).unwrap_err();
+    let address = Address::from_slice(&id(BUYER)).unwrap().to_string();
+    let prefixed = plan(&backed("100").start(), "10", &address).unwrap_err();
+    assert_eq!((bare.name(), prefixed.name()), ("bad_address", "bad_receiver"));
+    for error in [bare, prefixed] {
+        assert!(error.hint().unwrap().contains("`account transfer`"));
+    }
+}
+
+#[test]
+fn a_replaced_key_is_not_told_to_open_an_account() {
+    let market = without_account(backed("0"), || {
+        Status::not_found("no account has this key, which has been used before and cannot open one")
+    });
+    assert_refused(
+        plan(&market.start(), "10", WALLET),
+        "unknown_signer",
+        "this key has been replaced or revoked: give the account's current key with --key",
+    );
 }
 
 #[test]

@@ -93,7 +93,7 @@ pub(super) async fn account_cards(
     let Some(backing) = &context.genesis.backing else { return Ok(ChainCards::default()) };
     let reserve = ask!(context.site, ReserveClient.get_reserve, v1::GetReserveRequest {})?;
     let paying = pay_in(context, backing, &account.id).await?;
-    let withdrawing = withdrawals(context, backing, &account.id).await?;
+    let withdrawing = withdrawals(context, backing, &reserve, &account.id).await?;
     Ok(ChainCards { content: stack([halts(&reserve), paying.content, withdrawing]), ..paying })
 }
 
@@ -158,6 +158,7 @@ fn pending_text(backing: &v1::Backing, pending: &v1::GetPayInReply) -> String {
 async fn withdrawals(
     context: &RequestContext,
     backing: &v1::Backing,
+    reserve: &v1::GetReserveReply,
     account: &[u8],
 ) -> Result<Html> {
     let request =
@@ -177,7 +178,7 @@ async fn withdrawals(
             &[
                 &amount(backing, terms.amount_tokens),
                 &address(&terms.receiver),
-                &views::withdrawal_status_text(of),
+                &views::withdrawal_status_text(of, reserve),
                 &components::timestamp(earliest_ms),
             ],
         )
