@@ -14,7 +14,7 @@ pub(crate) use faucet::faucet;
 use super::CliContext;
 use crate::{args::AccountCommand, confirm, output};
 use matrixai_client::{
-    Result,
+    Error, Result,
     ids::IdKind,
     money::{parse_mai, units, wire_mai},
 };
@@ -49,6 +49,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
         AccountCommand::Withdrawals { account } => withdrawals::list(context, account).await,
         AccountCommand::AutoWithdraw(args) => withdrawals::set_automatic(context, args).await,
         AccountCommand::Transfer { to, amount, memo, open } => {
+            refuse_chain_address(&to)?;
             let amount = parse_mai(&amount)?.to_string();
             let transfer = v1::Transfer {
                 to: context.resolve_id(IdKind::Account, &to).await?,
@@ -89,6 +90,15 @@ pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Res
         AccountCommand::Statement(args) => statement::run(context, args).await,
         AccountCommand::List => list(context).await,
     }
+}
+
+fn refuse_chain_address(to: &str) -> Result<()> {
+    let is_address = |digits: &str| hex::decode(digits).is_ok_and(|bytes| bytes.len() == 20);
+    if to.strip_prefix("0x").is_some_and(is_address) {
+        return Err(Error::usage(format!("{to} is a chain address, not the id of an account"))
+            .with_hint(": `matrixai account withdraw AMOUNT ADDRESS` sends money to an address"));
+    }
+    Ok(())
 }
 
 async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
@@ -133,10 +143,25 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
         Some(account) => account,
         None => client.account(&id).await?,
     };
+    // A replaced key still leads to the account whose id was derived from it.
+    if is_own
+        && account.key_status.is_empty()
+        && !account.key.is_empty()
+        && account.key != context.signer()?.public_key()
+    {
+        output::note(&format!(
+            "The key in {} is revoked, because it has been replaced. Use the account's current key \
+             to sign commands.",
+            context.key.display()
+        ));
+    }
     let (mut value, mut transfers) = (views::account(&account), String::new());
     if let Ok(Some(backing)) = client.backing().await {
-        let (pending, open) =
-            tokio::try_join!(client.pending_pay_in(&account.id), client.withdrawals(&account.id))?;
+        let (pending, open, reserve) = tokio::try_join!(
+            client.pending_pay_in(&account.id),
+            client.withdrawals(&account.id),
+            client.reserve()
+        )?;
         value["pending_pay_in"] = pay_in::pending_value(&backing, &pending);
         let listed = views::withdrawals(&open, &backing);
         value["withdrawals"] = listed["withdrawals"].clone();
@@ -146,6 +171,13 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
             pay_in::pending_text(&backing, &pending),
             withdrawals::account_lines(&backing, &open)
         );
+        for halt in &reserve.halts {
+            if pay_in::STOPS_PAY_INS.contains(&halt.as_str()) || !open.withdrawals.is_empty() {
+                transfers.push_str("\nhalted   ");
+                transfers.push_str(&output::one_line(views::halt_text(halt)));
+            }
+        }
+        value["halts"] = json!(reserve.halts);
     }
     output::show(context.format, &value, || {
         let or = |bytes: &[u8], none: &str| {
@@ -200,4 +232,16 @@ async fn list(context: &CliContext) -> Result<()> {
         )
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_to_a_chain_address_is_refused() {
+        let refusal = refuse_chain_address("0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed");
+        assert!(refusal.is_err_and(|error| error.message().contains("is a chain address")));
+        assert!(refuse_chain_address("5aaeb6053f3e94c9b9a09f33669435e7ef1beaed").is_ok());
+    }
 }

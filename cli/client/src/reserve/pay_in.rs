@@ -21,6 +21,8 @@ pub struct PayInTarget {
     pub address: Address,
     /// Whether the account is open. If not, its key can open it after the first pay-in.
     pub is_open: bool,
+    /// Whether the call that returned this target has opened the account.
+    pub is_new: bool,
 }
 
 impl Client {
@@ -34,17 +36,17 @@ impl Client {
         let backing = self.require_backing().await?;
         // `own_account` is unsuitable, because it derives an id after any failure. For a delegated
         // or a rotated key, nobody could ever open the account with that id.
-        let (account, is_open) = match self.confirmed_account(&signer.public_key()).await {
-            Ok(account) => (account.id, true),
+        let (account, is_open, is_new) = match self.confirmed_account(&signer.public_key()).await {
+            Ok(account) => (account.id, true, false),
             Err(error) if error.name() == "not_found" => {
                 let id = account_id(&self.cluster_id(), &signer.public_key()).to_vec();
                 let open = Kind::CreateAccount(v1::CreateAccount::default());
                 match self.submit_one(signer, open).await {
-                    Ok(_) => (id, true),
-                    Err(error) if NEEDS_PAYMENT.contains(&error.name()) => (id, false),
+                    Ok(_) => (id, true, true),
+                    Err(error) if NEEDS_PAYMENT.contains(&error.name()) => (id, false, false),
                     // Another command, such as a waiting `account pay-in`, may have opened it meanwhile.
                     Err(error) => match self.confirmed_account(&signer.public_key()).await {
-                        Ok(account) => (account.id, true),
+                        Ok(account) => (account.id, true, false),
                         Err(_) => return Err(error.context("cannot open an account for the key")),
                     },
                 }
@@ -52,7 +54,7 @@ impl Client {
             Err(error) => return Err(error),
         };
         let address = Terms::of(&backing)?.pay_in_address(&account)?;
-        Ok(PayInTarget { backing, account, address, is_open })
+        Ok(PayInTarget { backing, account, address, is_open, is_new })
     }
 
     /// Returns the pay-in address of an existing account.
@@ -71,7 +73,7 @@ impl Client {
             )));
         }
         let is_open = !found.key.is_empty();
-        Ok(PayInTarget { backing, account: account.to_vec(), address, is_open })
+        Ok(PayInTarget { backing, account: account.to_vec(), address, is_open, is_new: false })
     }
 
     /// Fetches the tokens that are on their way to an account, as one coordinator reports them.

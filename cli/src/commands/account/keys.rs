@@ -26,7 +26,12 @@ pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Resu
         new_key: next.public_key().to_vec(),
         possession: proof_of_possession(&client, &account, &next),
     };
+    let note =
+        if is_backed(&client).await { automatic_note(&client, &account).await } else { None };
     replace_key(client, (&signer, &next), &account, Kind::RotateKey(rotate)).await?;
+    if let Some(note) = note {
+        output::note(note);
+    }
     print_new_key(context, &account, &next, file);
     Ok(())
 }
@@ -55,12 +60,46 @@ pub(super) async fn recover(
         possession: proof_of_possession(&client, &account, &next),
         recovery_key,
     };
+    let mut notes: Vec<&str> = Vec::new();
+    // A repeated recovery succeeds without changing anything.
+    if is_backed(&client).await
+        && !client.account(&account).await.is_ok_and(|found| found.key == next.public_key())
+    {
+        notes.extend(automatic_note(&client, &account).await);
+        notes.push(
+            "The recovery has cleared the payout account and set the daily budgets of all members to \
+             zero, because a thief could have changed them. Review the members before you grant \
+             their budgets again.",
+        );
+    }
     replace_key(client, (&signer, &next), &account, Kind::RecoverAccount(recover)).await?;
+    for note in notes {
+        output::note(note);
+    }
     output::note(
         "Jobs and volumes that were encrypted before this recovery cannot be decrypted with the new key.",
     );
     print_new_key(context, &account, &next, file);
     Ok(())
+}
+
+async fn is_backed(client: &Client) -> bool {
+    client.backing().await.is_ok_and(|backing| backing.is_some())
+}
+
+/// Returns the note to print after a change of the key, if that change will end automatic withdrawals.
+/// A failed read must not prevent the replacement of a stolen key.
+async fn automatic_note(client: &Client, account: &[u8]) -> Option<&'static str> {
+    match client.withdrawals(account).await {
+        Ok(reply) => reply.automatic.is_some_and(|rule| !rule.receiver.is_empty()).then_some(
+            "The change of the key has ended the account's automatic withdrawals. Set them again with \
+             `matrixai account auto-withdraw` and the new key.",
+        ),
+        Err(_) => Some(
+            "If the account had automatic withdrawals, the change of the key has ended them. Set them \
+             again with `matrixai account auto-withdraw` and the new key.",
+        ),
+    }
 }
 
 /// Submits a command that makes `next` the account's key. In a closed network, the key that signs it

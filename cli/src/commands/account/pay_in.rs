@@ -6,7 +6,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{
-    Client, Result,
+    Client, Result, Signer,
     ids::IdKind,
     money::{mai, units, wire_mai},
     reserve::PayInTarget,
@@ -21,7 +21,7 @@ use std::{io::IsTerminal as _, time::Duration};
 /// The interval at which `--wait` asks the cluster.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The halts during which no pay-in is credited.
-const STOPS_PAY_INS: [&str; 2] = ["no_tolerance", "paused"];
+pub(super) const STOPS_PAY_INS: [&str; 2] = ["no_tolerance", "paused"];
 
 pub(super) struct Options {
     pub(super) wait: bool,
@@ -83,7 +83,7 @@ pub(super) async fn run(
                 ));
             }
             client = client.with_reader(&signer);
-            (client.own_pay_in_target(&signer).await?, Some(signer))
+            (own_target(context, &client, &signer).await?, Some(signer))
         }
     };
     // The position is read before the address is printed, so that no payment can precede it.
@@ -95,7 +95,7 @@ pub(super) async fn run(
     let Some(start) = start else { return Ok(()) };
     let credited = wait_for_credit(&client, &target, &start).await?;
     if let Some(signer) = signer.filter(|_| !target.is_open) {
-        value["open"] = client.own_pay_in_target(&signer).await?.is_open.into();
+        value["open"] = own_target(context, &client, &signer).await?.is_open.into();
     }
     let balance = wire_mai(&client.account(&target.account).await?.balance);
     let pending = client.pending_pay_in(&target.account).await?;
@@ -110,6 +110,16 @@ pub(super) async fn run(
     Ok(())
 }
 
+/// Returns the key's pay-in target. A new account is announced, because the user may have named the
+/// wrong key file.
+async fn own_target(context: &CliContext, client: &Client, signer: &Signer) -> Result<PayInTarget> {
+    let target = client.own_pay_in_target(signer).await?;
+    if target.is_new {
+        output::note(&format!("Opened a new account for the key file {}.", context.key.display()));
+    }
+    Ok(target)
+}
+
 /// Prints the address with its terms, and returns their JSON form.
 async fn show(
     context: &CliContext,
@@ -117,7 +127,7 @@ async fn show(
     target: &PayInTarget,
     draws_qr: bool,
 ) -> Result<Value> {
-    let PayInTarget { backing, account, address, is_open } = target;
+    let PayInTarget { backing, account, address, is_open, .. } = target;
     if !is_open {
         client.announce_pay_in(account).await;
     }

@@ -7,6 +7,7 @@ use crate::{
     commands::CliContext,
     output::{self, Format, account_label},
 };
+use matrixai_chain::Address;
 use matrixai_client::{
     Client, Error, Result, ask,
     format::system_name,
@@ -147,7 +148,7 @@ fn table(movements: &[v1::Movement]) -> String {
             wire_mai(&movement.held),
             account_label(&movement.counterparty),
             format!("{kind} {id}").trim_end().to_owned(),
-            movement.memo.clone(),
+            displayed_memo(movement),
             Flow::of(movement).label().to_owned(),
         ]
     };
@@ -168,6 +169,18 @@ fn table(movements: &[v1::Movement]) -> String {
     let first =
         ["when (UTC)", "what", "balance ±", "held ±", "balance", "of"].map(|head| (head, head));
     output::table_by(&head, &rows, &first)
+}
+
+/// Returns the memo for the table. The ledger writes a withdrawal's receiver in lower case, and
+/// `account withdraw` accepts an address only with its checksum.
+fn displayed_memo(movement: &v1::Movement) -> String {
+    if matches!(movement.cause.as_str(), "withdrawal" | "withdrawal_refund")
+        && let Some((id, receiver)) = movement.memo.split_once(" to ")
+        && let Ok(receiver) = receiver.parse::<Address>()
+    {
+        return format!("{id} to {receiver}");
+    }
+    movement.memo.clone()
 }
 
 /// Returns the counterparty in full: the name of a system account, or else its id.
@@ -296,6 +309,17 @@ mod tests {
             held_change: held_change.to_owned(),
             ..v1::Movement::default()
         }
+    }
+
+    #[test]
+    fn only_the_receiver_of_a_withdrawal_gets_a_checksum() {
+        let checksummed = "ab to 0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed";
+        let memo = checksummed.to_lowercase();
+        let shown = |cause| {
+            displayed_memo(&v1::Movement { memo: memo.clone(), ..movement(cause, "0", "0") })
+        };
+        assert_eq!([shown("withdrawal"), shown("withdrawal_refund")], [checksummed; 2]);
+        assert_eq!(shown("transfer"), memo);
     }
 
     #[test]

@@ -100,11 +100,17 @@ pub(super) fn submit(context: &CliContext, files: &[PathBuf], payer: &PayerArgs)
     let approvals: Vec<Approval> = files.iter().map(read).collect::<Result<_>>()?;
     let first = approvals.first().ok_or_else(|| Error::usage("name at least one approval"))?;
     let (payer, Domain { chain_id: expected, contract }) = (Payer::open(payer)?, first.domain);
-    let read_contract = || {
-        let actual = payer.node.chain_id()?;
-        if actual != expected {
-            return Err(ChainError::WrongChain { expected, actual });
-        }
+    let actual = payer.node.chain_id().map_err(chain_error)?;
+    if actual != expected {
+        return Err(Error::refused(format!(
+            "the approval names chain {expected}, but the node follows chain {actual}, so either the \
+             approval or the node is wrong"
+        ))
+        .context(first.path.display())
+        .with_hint(": approve again with the contract's --chain-id, or correct --chain-url")
+        .named("wrong_chain"));
+    }
+    let read_contract = || -> std::result::Result<_, ChainError> {
         let reserve = Reserve::open(payer.node.clone(), contract)?;
         let head = payer.node.block(BlockTag::Latest)?;
         let nonce = reserve.status(BlockTag::Number(head.number))?.guardian_nonce;
@@ -141,9 +147,18 @@ fn collect(
                 first.path.display()
             )
         } else if approval.nonce < nonce {
-            format!("its nonce {} is used up: approve again with --nonce {nonce}", approval.nonce)
+            format!(
+                "its nonce {} has been used, so the action may already have been executed: check \
+                 `matrixai reserve status --chain-url URL`, and only if the action is still needed, \
+                 approve again with --nonce {nonce}",
+                approval.nonce
+            )
         } else if approval.nonce > nonce {
-            format!("it has the nonce {}: first submit the action with {nonce}", approval.nonce)
+            format!(
+                "it has the nonce {}, but the contract expects {nonce}: first submit the action with \
+                 {nonce}, or approve again with --nonce {nonce}",
+                approval.nonce
+            )
         } else if !guardians.addresses.contains(&approval.guardian) {
             format!("{} is not a guardian of this contract", approval.guardian)
         } else if approval.signature.expires_s <= time_s {
@@ -308,7 +323,11 @@ mod tests {
             (good.clone(), "2 guardians, and has 1"),
             (file(2, &[5], 7, 200), "something else"),
             (file(2, &[4], 6, 200), "approve again with --nonce 7"),
-            (file(2, &[4], 8, 200), "first submit the action with 7"),
+            (
+                file(2, &[4], 8, 200),
+                "first submit the action with 7, or approve again with --nonce 7",
+            ),
+            (file(2, &[4], 6, 200), "may already have been executed"),
             (file(4, &[4], 7, 200), "is not a guardian"),
             (file(2, &[4], 7, 100), "has expired"),
             (ApprovalFile { nonce: 7, ..file(2, &[4], 6, 200) }, "was changed"),

@@ -2,7 +2,8 @@
 
 use crate::{args::ChainUrl, commands::CliContext, output};
 use matrixai_chain::{
-    Address, Block, BlockTag, ChainError, ChainNode, Reserve, ReserveStatus, Signers, Units,
+    Address, Block, BlockTag, ChainError, ChainLog, ChainNode, Reserve, ReserveStatus, Signers,
+    Units, decode_event,
 };
 use matrixai_client::{
     Result,
@@ -14,7 +15,7 @@ use matrixai_protocol::calendar::format_utc;
 use matrixai_sender::chain_error;
 use matrixai_views::{chain_name, evm_address, halt_text, tokens_as_mai};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::{cell::Cell, collections::BTreeSet};
 
 /// The most queries with which the contract's history is searched, and the blocks of the first and the largest.
 const QUERIES_MAX: usize = 200;
@@ -28,6 +29,8 @@ struct Contract {
     units: Units,
     head: Block,
     status: ReserveStatus,
+    /// The signer of the current pause, if the search has reached its event.
+    paused_by: Option<Address>,
     guardians: Signers,
     /// The requests that are neither paid nor voided, oldest first.
     requests: Vec<v1::WithdrawalRequested>,
@@ -113,6 +116,9 @@ fn describe_ledger(reply: &v1::GetReserveReply, backing: &v1::Backing) -> String
         lines.push(format!("signers that the cluster's members require: {wanted}"));
     }
     lines.extend(reply.halts.iter().map(|halt| format!("HALTED: {}", halt_text(halt))));
+    if reply.halts.iter().any(|halt| halt == "paused") {
+        lines.push("With --chain-url, this command names the signer of the pause.".to_owned());
+    }
     let row = |of: &v1::ChainReporter| {
         let signs =
             Address::from_slice(&of.signer).is_some_and(|of| signers.addresses.contains(&of));
@@ -130,7 +136,24 @@ fn describe_ledger(reply: &v1::GetReserveReply, backing: &v1::Backing) -> String
         &["node", "address", "signer", "block", "events", "balance", "last report"],
         &Vec::from_iter(reply.reporters.iter().map(row)),
     );
-    format!("{}\n\n{}\n\n", lines.join("\n"), table.trim_end())
+    let has_old_report = (reply.reporters.iter())
+        .any(|of| of.observation.is_some_and(|seen| seen.event_count < reply.event_count));
+    let note = if has_old_report {
+        "\nA coordinator does not report events that the ledger has already applied, so a report with \
+         fewer events\nis not a sign of a fault. The coordinator's metrics show how far it has read the chain."
+    } else {
+        ""
+    };
+    format!("{}\n\n{}{note}\n\n", lines.join("\n"), table.trim_end())
+}
+
+/// Returns the number and the signer of a `Paused` event. The ledger's form of the event lacks the signer.
+fn pause_of(log: &ChainLog) -> Option<(u64, Address)> {
+    let event = decode_event(log).ok()?;
+    // The event's data is the signer's address, padded to 32 bytes.
+    let signer = Address::from_slice(log.data.get(12..)?)?;
+    matches!(event.kind, Some(Kind::PauseChanged(v1::PauseChanged { paused: true })))
+        .then_some((event.number, signer))
 }
 
 impl Contract {
@@ -141,11 +164,28 @@ impl Contract {
         })?;
         let head = node.block(BlockTag::Latest)?;
         let status = reserve.status(BlockTag::Number(head.number))?;
+        let last_pause: Cell<Option<(u64, Address)>> = Cell::new(None);
         let (requests, searched_from) =
-            unpaid_requests(head.number, status.event_count, |from, to| reserve.events(from, to))?;
+            unpaid_requests(head.number, status.event_count, |from, to| {
+                let logs = node.logs(reserve.contract, &[], from, to)?;
+                let pauses = logs.iter().filter_map(pause_of).chain(last_pause.get());
+                last_pause.set(pauses.max_by_key(|(number, _)| *number));
+                logs.iter().map(decode_event).collect()
+            })?;
+        let paused_by = last_pause.get().filter(|_| status.paused).map(|(_, signer)| signer);
         let (address, chain_id) = (reserve.contract, node.chain_id()?);
         let guardians = reserve.guardians()?;
-        Ok(Self { address, chain_id, units, head, status, guardians, requests, searched_from })
+        Ok(Self {
+            address,
+            chain_id,
+            units,
+            head,
+            status,
+            paused_by,
+            guardians,
+            requests,
+            searched_from,
+        })
     }
 
     fn mai(&self, tokens: u64) -> String {
@@ -175,6 +215,7 @@ impl Contract {
             "contract": self.address.to_string(), "chain_id": self.chain_id,
             "block": self.head.number, "block_time_s": self.head.time_s,
             "paused": status.paused, "event_count": status.event_count,
+            "paused_by": self.paused_by.map(|signer| signer.to_string()),
             "balance": self.mai(status.balance_tokens), "cap_left": self.mai(status.cap_left_tokens),
             "signers": keys(&status.signers), "proposed_signers": proposed,
             "guardians": keys(&self.guardians), "guardian_nonce": status.guardian_nonce,
@@ -202,6 +243,9 @@ impl Contract {
         ];
         if let Some((proposed, due_s)) = &status.proposed {
             lines.push(format!("signers from {}: {}", utc(*due_s), list(proposed)));
+        }
+        if let Some(signer) = self.paused_by {
+            lines.push(format!("paused by the signer: {signer}"));
         }
         lines.push(format!("guardians: {}", list(&self.guardians)));
         lines.push(format!(
@@ -306,6 +350,32 @@ mod tests {
             if to - from < blocks_max { Ok(served.collect()) } else { Err(ChainError::TooLarge) }
         })?;
         Ok((requests.into_iter().map(|of| of.terms.unwrap().id[0]).collect(), searched_from))
+    }
+
+    #[test]
+    fn a_pause_names_its_signer() {
+        let (signer, mut number) = (Address([7; 20]), [0; 32]);
+        number[31] = 3;
+        let log = |event: &str| ChainLog {
+            address: Address::ZERO,
+            topics: vec![matrixai_chain::keccak256(event.as_bytes()), number],
+            data: signer.to_topic().to_vec(),
+            block: 1,
+            transaction: [0; 32],
+        };
+        assert_eq!(pause_of(&log("Paused(uint256,address)")), Some((3, signer)));
+        assert_eq!(pause_of(&log("SignerRemoved(uint256,address)")), None);
+    }
+
+    #[test]
+    fn a_report_with_fewer_events_than_the_ledger_is_explained() {
+        let is_explained = |event_count| {
+            let observation = Some(v1::ChainObservation { event_count, ..Default::default() });
+            let reporters = vec![v1::ChainReporter { observation, ..Default::default() }];
+            let reply = v1::GetReserveReply { event_count: 23, reporters, ..Default::default() };
+            describe_ledger(&reply, &v1::Backing::default()).contains("not a sign of a fault")
+        };
+        assert!(is_explained(0) && !is_explained(23));
     }
 
     #[test]
