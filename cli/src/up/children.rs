@@ -30,9 +30,9 @@ const OWN_CPU_LIMIT: &str = "0.25";
 /// The fraction of idle time that workers spend computing for block weight. It is low because they
 /// share one computer that has other work.
 const OWN_SHARE: &str = "0.1";
-/// The workers use the CPU unless the user sets this variable. They would otherwise all claim the
-/// same GPU, and a training on a table hires no GPU machine.
-const DEVICE_VARIABLE: &str = "MATRIXAI__DEVICE";
+/// The workers use no GPU unless the user sets this variable. They would otherwise all be measured
+/// as the same GPU, and a training on a table hires no GPU machine.
+const GPUS_VARIABLE: &str = "MATRIXAI__GPUS";
 
 /// Any user of this computer can rent a trainer's machine with money from the faucet. So the
 /// trainers run no programs on the host, by a flag, which no variable overrides, and their
@@ -123,9 +123,9 @@ impl Children {
         let mut command = Command::new(program);
         if !is_worker {
             // A coordinator would refuse these settings, which the user gives for the workers.
-            command.env_remove("MATRIXAI__BUCKETS__ENDPOINTS").env_remove(DEVICE_VARIABLE);
-        } else if std::env::var_os(DEVICE_VARIABLE).is_none() {
-            command.env(DEVICE_VARIABLE, "cpu");
+            command.env_remove("MATRIXAI__BUCKETS__ENDPOINTS").env_remove(GPUS_VARIABLE);
+        } else if std::env::var_os(GPUS_VARIABLE).is_none() {
+            command.env(GPUS_VARIABLE, "false");
         }
         let mut child = command
             .args(args)
