@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Pays tokens into a backed network and withdraws them without pause, under a seeded schedule of faults, and checks that none is lost or doubled.
 
-    python3 bench/reserve_soak.py MATRIXAI [--minutes 30] [--seed 1] [--out DIRECTORY]
+    python3 bench/reserve_soak.py MATRIXAI [--minutes 30] [--seed 1] [--no-faults] [--out DIRECTORY]
 
 It needs `matrixai-local-chain`, which `deploy/chain/build.sh` installs. Four coordinators, a transaction sender and ethrex run on loopback.
 The schedule kills one coordinator, all coordinators or the sender with SIGKILL, or reorganises the chain. The expected balances follow from
@@ -177,12 +177,15 @@ class Soak:
             print(text, file=sys.stderr)
             self.violations.append(text)
 
-    def run(self, minutes: float) -> None:
+    def run(self, minutes: float, has_faults: bool) -> None:
         with ThreadPoolExecutor(USERS + 2) as pool:
             try:
                 observers = [pool.submit(self.observe_chain), pool.submit(self.observe_ledger)]
                 users = [pool.submit(self.use, user) for user in self.users]
-                self.disturb(time.monotonic() + minutes * 60)
+                if has_faults:
+                    self.disturb(time.monotonic() + minutes * 60)
+                else:
+                    time.sleep(minutes * 60)
                 self.stopping.set()
                 for user in users:
                     user.result()
@@ -290,6 +293,7 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("--minutes", type=float, default=30)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--no-faults", action="store_true", help="only pay in and withdraw")
     parser.add_argument("--out", type=Path, help="a new directory for the logs")
     args = parser.parse_args()
     home = args.out.resolve() if args.out else Path(tempfile.mkdtemp(prefix="reserve-soak-"))
@@ -301,7 +305,7 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         chain = Chain(home, stack)
         soak = Soak(chain, Network(str(binary), home, chain, stack), args.seed)
-        soak.run(args.minutes)
+        soak.run(args.minutes, not args.no_faults)
         figures = soak.check()
     print(json.dumps({"minutes": args.minutes, **figures}, indent=1))
     sys.exit(bool(soak.violations) or figures["credit_s"]["max"] > CREDIT_S_MAX)

@@ -136,6 +136,11 @@ BENCHMARKS = [
         Figure("credit", "Longest time from a sweep's finality to a spendable balance", lambda o: o["credit_s"]["max"], "s", 1, at_most=10,
                note=lambda o: f"median {o['credit_s']['median']:.1f} s"),
     ], reports_misses=True),
+    Benchmark("reserve-credit", "pay-ins-and-withdrawals-under-faults", "python3 bench/reserve_soak.py $MATRIXAI --minutes 2 --no-faults",
+              (*LEDGER, "proto/chain", "cli/sender", "deploy/chain"), [
+        Figure("credit", "The same without faults", lambda o: o["credit_s"]["max"], "s", 1, at_most=10,
+               note=lambda o: f"median {o['credit_s']['median']:.1f} s of {o['pay_ins']:,} pay-ins"),
+    ], reports_misses=True),
 
     Benchmark("reserve-sim", "a-simulated-backed-network", "sim --reserve --seeds 10000 --keep-going", RESERVE_SIMULATION, [
         Figure("violations", "Runs with a shortfall, or with a lost or doubled pay-in or withdrawal", lambda o: o["violations"], at_most=0,
