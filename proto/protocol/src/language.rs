@@ -4,7 +4,9 @@
 
 mod buyer_rewards;
 mod decoder;
+mod extensions;
 mod features;
+mod layers;
 mod memory;
 mod objective;
 mod options;
@@ -12,8 +14,10 @@ mod origin;
 
 pub use buyer_rewards::*;
 pub use decoder::*;
+pub use extensions::*;
 pub use features::*;
-pub use memory::PAGE_TOKENS;
+pub use layers::LayerShape;
+pub use memory::{CacheSize, PAGE_TOKENS};
 pub use objective::*;
 pub use options::*;
 pub use origin::*;
@@ -21,6 +25,7 @@ pub use origin::*;
 use crate::Hash;
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The value 1 in units of 10⁻¹².
 pub const E12: u64 = 1_000_000_000_000;
@@ -42,7 +47,7 @@ pub type Decline = RateDecay;
 pub struct Lora {
     pub rank: u32,
     pub alpha_e12: u64,
-    /// The projections that receive an adapter in every transformer block, in ascending order.
+    /// The projections that receive an adapter in every transformer block that has them, in ascending order.
     pub targets: Vec<Projection>,
     /// An adapter saved by `peft` from which training continues. If `None`, A is initialised
     /// randomly and B is zero.
@@ -163,6 +168,10 @@ impl LanguageSpec {
         let Self { decoder, optimiser, schedule, .. } = self;
         decoder.validate()?;
         require(decoder.features.experts.is_none(), "a mixture of experts cannot be trained")?;
+        require(
+            self.lora.is_some() || !decoder.is_extended(),
+            "only LoRA adapters can be trained for this architecture",
+        )?;
         self.base.iter().try_for_each(BaseModel::validate)?;
         if let Some(lora) = &self.lora {
             require(self.base.is_some(), "LoRA adapters need a base model")?;
@@ -199,10 +208,19 @@ impl LanguageSpec {
     /// Returns the number of trainable parameters.
     #[must_use]
     pub fn trainable_parameters(&self) -> u64 {
-        let Some(lora) = &self.lora else { return self.decoder.parameters() };
-        let sides = lora.targets.iter().map(|target| self.decoder.dims(*target));
-        let block: u64 = sides.map(|(inputs, outputs)| u64::from(inputs + outputs)).sum();
-        block * u64::from(lora.rank) * u64::from(self.decoder.layers)
+        match self.lora {
+            Some(_) => self.adapter_parameters(self.decoder.all_layers()),
+            None => self.decoder.parameters(),
+        }
+    }
+
+    /// Returns the number of parameters in the LoRA adapters of a range of layers.
+    #[must_use]
+    pub fn adapter_parameters(&self, layers: Range<usize>) -> u64 {
+        let Some(lora) = &self.lora else { return 0 };
+        let all = self.decoder.layer_shapes(layers).flat_map(|shape| shape.projections);
+        let adapted = all.filter(|(projection, _)| lora.targets.contains(projection));
+        adapted.map(|(_, (inputs, outputs))| u64::from(inputs + outputs)).sum::<u64>() * u64::from(lora.rank)
     }
 
     /// Returns the operations needed to train on an example of mean length.
@@ -213,8 +231,8 @@ impl LanguageSpec {
 
     /// Returns the operations needed to train on one token of such an example (Kaplan et al., arXiv
     /// 2001.08361, table 1). Per weight and token, the forward pass takes 2, the input gradient 2,
-    /// and the weight gradient another 2 unless the weight is frozen. Attention adds two products
-    /// over half of all token pairs, counted three times.
+    /// and the weight gradient another 2 unless the weight is frozen. The token mixers'
+    /// operations count three times.
     ///
     /// Recomputation repeats the forward pass of each layer up to its last projection. An operation
     /// on 8-bit integers counts half, which is about its relative time on a CPU with VNNI.
@@ -222,19 +240,18 @@ impl LanguageSpec {
     pub fn token_ops(&self) -> u64 {
         let sampled = self.options.objective.groups().map_or(0, |settings| settings.max_tokens);
         let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens) + u64::from(sampled));
-        let (layers, repeats) = (u64::from(decoder.layers), u64::from(self.options.recompute));
-        let unrepeated = layers * u64::from(decoder.inner) + u64::from(decoder.vocabulary);
-        let repeated = 2 * repeats * (decoder.multiplied() - unrepeated * u64::from(decoder.width));
+        let (multiplied, repeats) = (decoder.multiplied(), u64::from(self.options.recompute));
+        let inner = decoder.layer_shapes(decoder.all_layers()).map(|shape| u64::from(shape.inner));
+        let unrepeated = inner.sum::<u64>() + u64::from(decoder.vocabulary);
+        let repeated = 2 * repeats * (multiplied - unrepeated * u64::from(decoder.width));
         let weights = match self.lora {
             Some(_) => {
-                (4 * decoder.multiplied() + repeated) / self.options.precision.speed_up()
+                (4 * multiplied + repeated) / self.options.precision.speed_up()
                     + (6 + 2 * repeats) * self.trainable_parameters()
             }
-            None => 6 * decoder.multiplied() + repeated,
+            None => 6 * multiplied + repeated,
         };
-        let attention =
-            (6 + 2 * repeats) * layers * u64::from(decoder.heads * decoder.head_width) * tokens;
-        weights + attention
+        weights + (3 + repeats) * decoder.mixer_ops(decoder.all_layers(), tokens)
     }
 
     /// Returns the total size in bytes of the files that a machine downloads before its first step.

@@ -1,9 +1,10 @@
 //! The architecture of a decoder-only transformer, with every setting of a `config.json` that
 //! affects its arithmetic.
 
-use super::features::{AttentionKind, DecoderFeatures, Experts};
+use super::{AttentionKind, DecoderExtensions, DecoderFeatures, Experts};
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 pub const VOCABULARY_MAX: u32 = 1 << 20;
 pub const POSITIONS_MAX: u32 = 1 << 24;
@@ -35,6 +36,16 @@ pub enum Projection {
     Gate,
     Up,
     Down,
+    /// The queries, keys and values of a Gated DeltaNet (`in_proj_qkv`).
+    DeltaInput,
+    /// The gate of its output (`in_proj_z`).
+    DeltaGate,
+    /// The strength of its updates (`in_proj_b`).
+    DeltaBeta,
+    /// The decay of its state (`in_proj_a`).
+    DeltaDecay,
+    /// Its output projection (`out_proj`).
+    DeltaOutput,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +102,7 @@ enum StoredFamily {
     WithFeatures(Family, DecoderFeatures),
     /// The last field is `joint_head_norms`.
     WithExperts(Family, DecoderFeatures, Experts, bool),
+    WithExtensions(Family, DecoderFeatures, Option<Experts>, bool, Box<DecoderExtensions>),
 }
 
 impl From<Decoder> for StoredDecoder {
@@ -98,6 +110,11 @@ impl From<Decoder> for StoredDecoder {
         let family = match (decoder.family, decoder.features == DecoderFeatures::default()) {
             (Family::Gpt2, true) => StoredFamily::Gpt2,
             (Family::Llama, true) => StoredFamily::Llama,
+            (family, false) if decoder.is_extended() => {
+                let DecoderFeatures { experts, joint_head_norms: joint, .. } = decoder.features;
+                let extensions = decoder.features.extensions.clone();
+                StoredFamily::WithExtensions(family, decoder.features, experts, joint, extensions)
+            }
             (family, false) => {
                 match (decoder.features.experts, decoder.features.joint_head_norms) {
                     (Some(experts), joint) => {
@@ -134,6 +151,9 @@ impl From<StoredDecoder> for Decoder {
             StoredFamily::WithExperts(family, features, experts, joint_head_norms) => {
                 (family, DecoderFeatures { experts: Some(experts), joint_head_norms, ..features })
             }
+            StoredFamily::WithExtensions(family, features, experts, joint_head_norms, extensions) => {
+                (family, DecoderFeatures { experts, joint_head_norms, extensions, ..features })
+            }
         };
         Self {
             family,
@@ -154,6 +174,29 @@ impl From<StoredDecoder> for Decoder {
     }
 }
 
+impl Projection {
+    /// All projections, in ascending order.
+    pub const ALL: [Self; 12] = [
+        Self::Query,
+        Self::Key,
+        Self::Value,
+        Self::Output,
+        Self::Gate,
+        Self::Up,
+        Self::Down,
+        Self::DeltaInput,
+        Self::DeltaGate,
+        Self::DeltaBeta,
+        Self::DeltaDecay,
+        Self::DeltaOutput,
+    ];
+
+    #[must_use]
+    pub const fn is_feed_forward(self) -> bool {
+        matches!(self, Self::Gate | Self::Up | Self::Down)
+    }
+}
+
 impl Family {
     /// Returns the linear layers of a transformer block, in ascending order.
     #[must_use]
@@ -167,18 +210,38 @@ impl Family {
 }
 
 impl Decoder {
-    /// Returns the linear layers of a transformer block, in ascending order.
+    /// Returns the linear layers that occur in at least one transformer block, in ascending order.
     #[must_use]
-    pub const fn projections(&self) -> &'static [Projection] {
-        if self.features.fused_projections { Family::Gpt2 } else { self.family }.projections()
+    pub fn projections(&self) -> Vec<Projection> {
+        let all = self.layer_shapes(self.all_layers()).flat_map(|shape| shape.projections);
+        all.map(|(projection, _)| projection).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns whether a projection exists and may have a bias or an adapter, which those of experts
     /// may not.
     #[must_use]
     pub fn is_adaptable(&self, projection: Projection) -> bool {
-        self.projections().contains(&projection)
-            && (self.features.experts.is_none() || projection < Projection::Gate)
+        self.dims(projection) != (0, 0) && (self.features.experts.is_none() || !projection.is_feed_forward())
+    }
+
+    /// Returns whether the decoder has [`DecoderExtensions`], which workers before rules version 7 lack.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        *self.features.extensions != DecoderExtensions::default()
+    }
+
+    /// Returns whether the extensions change the arithmetic, and not only the names of the tensors.
+    #[must_use]
+    pub fn has_extended_layers(&self) -> bool {
+        let nested = self.features.extensions.nested;
+        *self.features.extensions != DecoderExtensions { nested, ..Default::default() }
+    }
+
+    /// Returns whether GPUs have kernels for all layers. A worker with a GPU computes any other model on
+    /// its CPU.
+    #[must_use]
+    pub fn runs_on_gpu(&self) -> bool {
+        self.features.experts.is_none() && !self.has_extended_layers()
     }
 
     /// Returns whether these projections are adaptable, and in strictly ascending order.
@@ -221,11 +284,11 @@ impl Decoder {
             self.heads.is_multiple_of(self.key_heads),
             "heads must be a multiple of key_heads",
         )?;
+        self.features.validate(self)?;
         require(
-            self.has(&self.biased),
+            self.has(&self.biased) && self.biased.iter().all(|of| *of < Projection::DeltaInput),
             "biased must list projections of this model family in ascending order",
         )?;
-        self.features.validate(self.layers, self.head_width)?;
         match self.family {
             Family::Gpt2 => {
                 require(
@@ -256,70 +319,11 @@ impl Decoder {
         }
     }
 
-    /// Returns the input and output dimensions of a projection.
+    /// Returns the input and output dimensions of a projection in the first layer that has it, or zeros if
+    /// none does. [`Decoder::layer_shape`] has those of each layer.
     #[must_use]
-    pub const fn dims(&self, projection: Projection) -> (u32, u32) {
-        let (queries, keys) = (self.heads * self.head_width, self.key_heads * self.head_width);
-        let is_fused = self.features.fused_projections;
-        match (projection, self.family) {
-            (Projection::Query, Family::Llama) if is_fused => (self.width, queries + 2 * keys),
-            (Projection::Up, Family::Llama) if is_fused => (self.width, 2 * self.inner),
-            (Projection::Query, Family::Gpt2) => (self.width, 3 * queries),
-            (Projection::Query, Family::Llama) => (self.width, queries),
-            (Projection::Key | Projection::Value, _) => (self.width, keys),
-            (Projection::Output, _) => (queries, self.width),
-            (Projection::Gate | Projection::Up, _) => (self.width, self.inner),
-            (Projection::Down, _) => (self.inner, self.width),
-        }
-    }
-
-    /// Returns the number of weights in one block's matrices, counting this many of its experts.
-    fn block_weights(&self, experts: fn(Experts) -> u32) -> u64 {
-        let (copies, router) = self.features.experts.map_or((1, 0), |of| (experts(of), of.count));
-        let size = |projection: &Projection| {
-            let ((inputs, outputs), is_shared) =
-                (self.dims(*projection), *projection < Projection::Gate);
-            u64::from(inputs) * u64::from(outputs) * if is_shared { 1 } else { u64::from(copies) }
-        };
-        self.projections().iter().map(size).sum::<u64>() + u64::from(router) * u64::from(self.width)
-    }
-
-    /// Returns the number of weights in one block that each token is multiplied by.
-    #[must_use]
-    pub fn multiplied_per_block(&self) -> u64 {
-        self.block_weights(|experts| experts.active)
-    }
-
-    /// Returns the number of weights that each token is multiplied by, which are those of the
-    /// blocks' matrices and the output head.
-    #[must_use]
-    pub fn multiplied(&self) -> u64 {
-        self.multiplied_per_block() * u64::from(self.layers)
-            + u64::from(self.vocabulary) * u64::from(self.width)
-    }
-
-    /// Returns the widths of the norm of the queries and of that of the keys, if the model has them.
-    #[must_use]
-    pub fn head_norm_widths(&self) -> Option<[u32; 2]> {
-        let heads =
-            if self.features.joint_head_norms { [self.heads, self.key_heads] } else { [1; 2] };
-        self.features.head_norms.then(|| heads.map(|heads| heads * self.head_width))
-    }
-
-    /// Returns the total number of parameters. A tied output head is counted once.
-    #[must_use]
-    pub fn parameters(&self) -> u64 {
-        let (width, layers) = (u64::from(self.width), u64::from(self.layers));
-        let biases: u64 =
-            self.biased.iter().map(|projection| u64::from(self.dims(*projection).1)).sum();
-        let (norm, positions) = match self.family {
-            Family::Gpt2 => (2 * width, u64::from(self.positions) * width),
-            Family::Llama => (width, 0),
-        };
-        let embeddings = u64::from(self.vocabulary) * width * if self.tied { 1 } else { 2 };
-        let norms = 2 * norm * (1 + u64::from(self.features.output_norms))
-            + self.head_norm_widths().into_iter().flatten().map(u64::from).sum::<u64>();
-        let matrices = self.block_weights(|experts| experts.count);
-        embeddings + positions + layers * (matrices + biases + norms) + norm
+    pub fn dims(&self, projection: Projection) -> (u32, u32) {
+        let mut all = self.layer_shapes(self.all_layers()).flat_map(|shape| shape.projections);
+        all.find(|(of, _)| *of == projection).map_or((0, 0), |(_, dims)| dims)
     }
 }

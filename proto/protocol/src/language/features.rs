@@ -2,6 +2,7 @@
 //! inference read only these values and never a family's name, so a new family that combines them
 //! differently needs only a mapping from its `config.json`.
 
+use super::{Decoder, DecoderExtensions, Mixer};
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +37,15 @@ pub struct DecoderFeatures {
     pub attention_kinds: Vec<AttentionKind>,
     /// The index into `attention_kinds` of each layer. It is empty if that list is.
     pub layer_kinds: Vec<u32>,
-    /// The mixture that replaces every feed-forward network. This field and the next one are encoded by
+    /// The mixture that replaces every feed-forward network. This field and the following ones are encoded by
     /// the decoder, so that other features keep the bytes of formats 3 to 5.
     #[serde(skip)]
     pub experts: Option<Experts>,
     /// Whether each of the head norms spans all heads together (OLMoE).
     #[serde(skip)]
     pub joint_head_norms: bool,
+    #[serde(skip)]
+    pub extensions: Box<DecoderExtensions>,
 }
 
 /// A mixture of experts. Each expert is a feed-forward network of the decoder's `inner` width.
@@ -67,15 +70,16 @@ pub struct AttentionKind {
     /// The number of leading elements of each head that are rotated, or 0 for a layer without RoPE.
     pub rotary_width: u32,
     pub rotary_base: u64,
-    /// The factor of each pair's period, in units of 10⁻¹². It is empty if all factors are 1.
+    /// The factor of each pair's period, in units of 10⁻¹². It is empty if all factors are 1. In a
+    /// decoder with extended layers, 0 stands for a pair that is not rotated.
     pub period_factors_e12: Vec<u64>,
     /// The factor of all cosines and sines, in units of 10⁻¹².
     pub magnitude_e12: u64,
 }
 
 impl DecoderFeatures {
-    pub(super) fn validate(&self, layers: u32, head_width: u32) -> Result<(), SpecError> {
-        let kinds = self.attention_kinds.len() as u64;
+    pub(super) fn validate(&self, decoder: &Decoder) -> Result<(), SpecError> {
+        let (kinds, layers) = (self.attention_kinds.len() as u64, decoder.layers);
         check("score_width", self.score_width, 0, 1u32 << 16)?;
         check("the number of attention_kinds", kinds, 0, ATTENTION_KINDS_MAX)?;
         require(
@@ -90,12 +94,16 @@ impl DecoderFeatures {
         if let Some(Experts { count, active, .. }) = self.experts {
             check("the number of experts", count, 1, EXPERTS_MAX)?;
             check("the number of active experts", active, 1, count)?;
-            require(
-                !self.fused_projections && !self.output_norms,
-                "a mixture of experts supports neither fused projections nor output norms",
-            )?;
         }
-        self.attention_kinds.iter().try_for_each(|kind| kind.validate(head_width))
+        self.extensions.validate(decoder)?;
+        let factor_min = u64::from(!decoder.has_extended_layers());
+        self.attention_kinds.iter().enumerate().try_for_each(|(index, kind)| {
+            let head_width = match decoder.mixer_of_kind(index) {
+                Mixer::Attention(heads) => heads.head_width,
+                Mixer::DeltaNet(_) => 0,
+            };
+            kind.validate(head_width, factor_min)
+        })
     }
 }
 
@@ -112,7 +120,7 @@ impl AttentionKind {
         }
     }
 
-    fn validate(&self, head_width: u32) -> Result<(), SpecError> {
+    fn validate(&self, head_width: u32, factor_min: u64) -> Result<(), SpecError> {
         check("rotary_width", self.rotary_width, 0, head_width)?;
         require(self.rotary_width.is_multiple_of(2), "rotary_width must be even")?;
         check("rotary_base", self.rotary_base, 2, 1u64 << 53)?;
@@ -122,6 +130,6 @@ impl AttentionKind {
             "period_factors_e12 must be empty or have one factor for each rotated pair",
         )?;
         (self.period_factors_e12.iter())
-            .try_for_each(|factor| check("a RoPE factor", *factor, 1, 1_000_000 * ONE_E12))
+            .try_for_each(|factor| check("a RoPE factor", *factor, factor_min, 1_000_000 * ONE_E12))
     }
 }

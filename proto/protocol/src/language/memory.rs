@@ -1,7 +1,8 @@
 //! The estimates of the memory that a language model's training needs, all in bytes. The ledger
 //! applies them to machines, so they are part of the rules.
 
-use super::{Decoder, GroupSettings, LanguageSpec, Objective, Precision};
+use super::{Decoder, GroupSettings, LanguageSpec, LayerShape, Mixer, Objective, Precision};
+use std::ops::Range;
 
 /// The number of tokens in a micro-batch, unless one example has more.
 const MICRO_BATCH_TOKENS: u64 = 512;
@@ -23,12 +24,13 @@ impl LanguageSpec {
     /// Estimates the further memory of one model: DPO's reference weights, or the adapter, KV cache,
     /// logits, activations and quantised weights of GRPO's sampler.
     fn objective_bytes(&self) -> u64 {
-        let Decoder { vocabulary, layers, key_heads, head_width, .. } = self.decoder;
+        let (decoder, vocabulary) = (&self.decoder, self.decoder.vocabulary);
         4 * match self.options.objective {
             Objective::Sft => 0,
             Objective::Dpo { .. } => self.trainable_parameters(),
             Objective::Grpo(settings) => {
-                let cached = u64::from(self.sampling_pages(settings) * PAGE_TOKENS);
+                let cache = decoder.cache_size(decoder.all_layers());
+                let pages = u64::from(self.sampling_pages(settings));
                 // Files with more than 12 bits for each weight are not quantised, so the sampler makes a copy
                 // with 9 words for 32 weights.
                 let weights = self.decoder.parameters();
@@ -36,7 +38,7 @@ impl LanguageSpec {
                     && 2 * self.start_bytes() > 3 * weights;
                 self.trainable_parameters()
                     + u64::from(copies) * (9 * weights).div_ceil(32)
-                    + cached * 2 * u64::from(layers) * u64::from(key_heads * head_width)
+                    + pages * cache.page_values
                     + u64::from(settings.group) * u64::from(vocabulary)
                     + MICRO_BATCH_TOKENS * self.layer_activations()
             }
@@ -44,12 +46,13 @@ impl LanguageSpec {
     }
 
     /// Returns the number of pages in the sampler's KV cache. The completions of a group share the
-    /// whole pages of their prompt.
+    /// whole pages of their prompt, and each has two recurrent states if the model has such layers.
     #[must_use]
-    pub const fn sampling_pages(&self, settings: GroupSettings) -> u32 {
+    pub fn sampling_pages(&self, settings: GroupSettings) -> u32 {
         let GroupSettings { group, max_tokens, .. } = settings;
+        let state = self.decoder.cache_size(self.decoder.all_layers()).state_pages;
         (self.sequence + 1 - max_tokens) / PAGE_TOKENS
-            + group * (max_tokens.div_ceil(PAGE_TOKENS) + 1)
+            + group * (max_tokens.div_ceil(PAGE_TOKENS) + 1 + 2 * state)
     }
 
     /// Returns [`LanguageSpec::memory_bytes`], which no longer differs from a local training's.
@@ -89,7 +92,8 @@ impl LanguageSpec {
         let tokens = u64::from(self.sequence);
         let logits = tokens.min(MICRO_BATCH_TOKENS) * u64::from(self.decoder.vocabulary);
         let activations = tokens * (self.saved_values(layers) + 2 * self.layer_activations());
-        let trainable = self.trainable_parameters() / u64::from(self.decoder.layers) * layers;
+        let of_layer = self.decoder.all_layers().map(|layer| self.adapter_parameters(layer..layer + 1));
+        let trainable = of_layer.max().unwrap_or(0) * layers;
         4 * (10 * trainable + (activations + u64::from(is_last) * logits) / 8 * 9)
     }
 
@@ -106,19 +110,76 @@ impl LanguageSpec {
 
     /// Returns the number of values that so many layers save for one token.
     fn saved_values(&self, layers: u64) -> u64 {
-        match self.options.recompute {
-            true => self.layer_activations() + layers * u64::from(self.decoder.width),
-            false => layers * self.layer_activations(),
-        }
+        // Each channel has a gradient too.
+        let channels = 2 * u64::from(self.decoder.stream_width() - self.decoder.width);
+        channels
+            + match self.options.recompute {
+                true => self.layer_activations() + layers * u64::from(self.decoder.width),
+                false => layers * self.layer_activations(),
+            }
     }
 
-    /// Returns the number of one layer's activations for one token.
+    /// Returns the number of the largest layer's activations for one token.
     fn layer_activations(&self) -> u64 {
-        let Decoder { width, heads, key_heads, head_width, inner, .. } = self.decoder;
-        let rank = self.lora.as_ref().map_or(0, |lora| lora.rank);
-        let features = &self.decoder.features;
-        let normed = u32::from(features.head_norms) * (heads + key_heads) * head_width
-            + u32::from(features.output_norms) * 2 * width;
-        u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank + normed)
+        let Decoder { width, heads, ref features, .. } = self.decoder;
+        let (rank, extensions) = (self.lora.as_ref().map_or(0, |lora| lora.rank), &features.extensions);
+        let of_layer = |LayerShape { mixer, inner, .. }| {
+            let mixed = match mixer {
+                Mixer::Attention(of) => {
+                    let (queries, keys) = (heads * of.head_width, of.key_heads * of.head_width);
+                    // An extended layer also keeps its projections before it arranges them.
+                    (2 + u32::from(features.head_norms)) * (queries + keys)
+                        + u32::from(self.decoder.has_extended_layers()) * (queries + 3 * keys)
+                        + u32::from(extensions.attention_gate) * 2 * queries
+                }
+                Mixer::DeltaNet(net) => net.channels() + 2 * (net.values() + net.value_heads) + rank,
+            };
+            let embedded = 3 * extensions.per_layer_width + width * extensions.per_layer_width.min(1);
+            (4 + 2 * u32::from(features.output_norms)) * width + mixed + 3 * inner + 7 * rank + embedded
+        };
+        self.decoder.layer_shapes(self.decoder.all_layers()).map(of_layer).max().unwrap_or(0).into()
+    }
+}
+
+/// The sizes in the cache of a range of layers. Its pages hold either the keys and values of
+/// [`PAGE_TOKENS`] tokens, or the recurrent states of some heads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CacheSize {
+    /// The number of values in a page, without the padding that a device adds.
+    pub page_values: u64,
+    /// The number of heads whose states share a page.
+    pub heads_per_page: u32,
+    /// The number of pages in the recurrent state of all heads, which is 0 without Gated DeltaNet.
+    pub state_pages: u32,
+}
+
+impl Decoder {
+    /// Returns the layer under which a range of layers caches the keys and values that `layer` sees. That
+    /// is the first one in the range that sees them.
+    #[must_use]
+    pub fn cache_owner(&self, first_layer: usize, layer: usize) -> usize {
+        let Some(source) = self.key_source(layer) else { return layer };
+        let sees = |other: &usize| *other == source || self.key_source(*other) == Some(source);
+        (first_layer..layer).find(sees).unwrap_or(layer)
+    }
+
+    #[must_use]
+    pub fn cache_size(&self, layers: Range<usize>) -> CacheSize {
+        let (mut cached, mut heads, mut head_values) = (0, 0, 0);
+        for layer in layers.clone() {
+            match self.mixer(layer) {
+                Mixer::DeltaNet(net) => {
+                    heads += net.value_heads;
+                    head_values = net.head_state_values().max(head_values);
+                }
+                Mixer::Attention(_) if self.cache_owner(layers.start, layer) == layer => {
+                    cached += u64::from(self.cached_values(layer) * PAGE_TOKENS);
+                }
+                Mixer::Attention(_) => {}
+            }
+        }
+        let page_values = cached.max(head_values.into());
+        let heads_per_page = page_values.checked_div(head_values.into()).unwrap_or(1).min(heads.max(1).into()) as u32;
+        CacheSize { page_values, heads_per_page, state_pages: heads.div_ceil(heads_per_page) }
     }
 }
