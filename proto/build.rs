@@ -60,6 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let submit = ".matrixai.v1.Command.kind.submit_array";
     let code = tonic_prost_build::configure().build_client(grpc).build_server(grpc).boxed(submit);
     let code = code.boxed(".matrixai.v1.TrainingSpec.language");
+    let code = code.boxed(".matrixai.v1.DecoderFeatures.extensions");
     let code = code.boxed(".matrixai.v1.DeclareCapacity.features");
     let code = code.boxed(".matrixai.v1.Command.kind.write_block");
     let code = code.boxed(".matrixai.v1.Command.kind.checkpoint_reached");

@@ -6,6 +6,7 @@
 
 mod array;
 mod blocks;
+mod decoder;
 mod encryption;
 mod language;
 mod steps;

@@ -1,37 +1,22 @@
 //! Conversions for a language model's training specification and its checkpoint measurements.
 
-use super::{BadMessage, bytes, optional};
+use super::{
+    BadMessage, bytes,
+    decoder::{projection_names, projections},
+    optional,
+};
 use crate::v1::{self, training_options::Objective as WireObjective};
 use matrixai_protocol::{
     language::{
-        AdamW, AttentionKind, BaseModel, BuyerRewards, Decoder, DecoderFeatures, Experts, Family,
-        GroupSettings, HubModel, LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally,
-        Precision, Projection, RateDecay, RateSchedule, TrainingOptions,
+        AdamW, BaseModel, BuyerRewards, GroupSettings, HubModel, LanguageSpec, Lora, ModelFile,
+        Objective, ObjectiveTally, Precision, RateDecay, RateSchedule, TrainingOptions,
     },
     reading::{CheckpointReading, CheckpointTallies},
 };
 
-/// The suffix of the family's name for a decoder with features. A release that ignored the features
-/// would train a different model, so the suffix makes it refuse the message instead.
-const FEATURES_SUFFIX: &str = "+features";
-const EXPERTS_SUFFIX: &str = "+experts";
-/// The further suffix in a training with other than the default options, which has the same purpose.
+/// The last suffix of the family's name in a training with other than the default options. A release that
+/// ignored the options would train a different model, so the suffix makes it refuse the message instead.
 const OPTIONS_SUFFIX: &str = "+options";
-
-const fn family_name(family: Family) -> &'static str {
-    match family {
-        Family::Gpt2 => "gpt2",
-        Family::Llama => "llama",
-    }
-}
-
-fn family_suffix(features: &DecoderFeatures) -> &'static str {
-    match features.experts {
-        Some(_) => EXPERTS_SUFFIX,
-        None if *features == DecoderFeatures::default() => "",
-        None => FEATURES_SUFFIX,
-    }
-}
 
 const fn decline_name(decline: RateDecay) -> &'static str {
     match decline {
@@ -41,37 +26,14 @@ const fn decline_name(decline: RateDecay) -> &'static str {
     }
 }
 
-const fn projection_name(projection: Projection) -> &'static str {
-    match projection {
-        Projection::Query => "query",
-        Projection::Key => "key",
-        Projection::Value => "value",
-        Projection::Output => "output",
-        Projection::Gate => "gate",
-        Projection::Up => "up",
-        Projection::Down => "down",
-    }
-}
-
 /// Returns the variant in `all` that has this name.
-fn named<T: Copy>(
+pub(super) fn named<T: Copy>(
     field: &'static str,
     all: &[T],
     name_of: fn(T) -> &'static str,
     name: &str,
 ) -> Result<T, BadMessage> {
     all.iter().copied().find(|one| name_of(*one) == name).ok_or(BadMessage::Unknown(field))
-}
-
-fn projections(field: &'static str, names: &[String]) -> Result<Vec<Projection>, BadMessage> {
-    names
-        .iter()
-        .map(|name| named(field, Family::Llama.projections(), projection_name, name))
-        .collect()
-}
-
-fn projection_names(projections: &[Projection]) -> Vec<String> {
-    projections.iter().map(|projection| projection_name(*projection).to_owned()).collect()
 }
 
 impl TryFrom<v1::LanguageSpec> for LanguageSpec {
@@ -231,114 +193,6 @@ impl From<ObjectiveTally> for v1::ObjectiveTally {
             failures,
         } = tally;
         Self { examples, work, completions, completion_tokens, score_e6, separated, failures }
-    }
-}
-
-impl TryFrom<v1::Decoder> for Decoder {
-    type Error = BadMessage;
-
-    fn try_from(wire: v1::Decoder) -> Result<Self, BadMessage> {
-        let features = wire.features.map(Into::into).unwrap_or_default();
-        let family = wire
-            .family
-            .strip_suffix(family_suffix(&features))
-            .ok_or(BadMessage::Unknown("family"))?;
-        Ok(Self {
-            family: named("family", &[Family::Gpt2, Family::Llama], family_name, family)?,
-            vocabulary: wire.vocabulary,
-            positions: wire.positions,
-            width: wire.width,
-            layers: wire.layers,
-            heads: wire.heads,
-            key_heads: wire.key_heads,
-            head_width: wire.head_width,
-            inner: wire.inner,
-            norm_epsilon_e12: wire.norm_epsilon_e12,
-            rotary_base: wire.rotary_base,
-            biased: projections("biased", &wire.biased)?,
-            tied: wire.tied,
-            features,
-        })
-    }
-}
-
-impl From<&Decoder> for v1::Decoder {
-    fn from(decoder: &Decoder) -> Self {
-        Self {
-            family: [family_name(decoder.family), family_suffix(&decoder.features)].concat(),
-            vocabulary: decoder.vocabulary,
-            positions: decoder.positions,
-            width: decoder.width,
-            layers: decoder.layers,
-            heads: decoder.heads,
-            key_heads: decoder.key_heads,
-            head_width: decoder.head_width,
-            inner: decoder.inner,
-            norm_epsilon_e12: decoder.norm_epsilon_e12,
-            rotary_base: decoder.rotary_base,
-            biased: projection_names(&decoder.biased),
-            tied: decoder.tied,
-            features: (decoder.features != DecoderFeatures::default())
-                .then(|| decoder.features.clone().into()),
-        }
-    }
-}
-
-impl From<v1::DecoderFeatures> for DecoderFeatures {
-    fn from(wire: v1::DecoderFeatures) -> Self {
-        let kinds = wire.attention_kinds.into_iter().map(|kind| AttentionKind {
-            window: kind.window,
-            rotary_width: kind.rotary_width,
-            rotary_base: kind.rotary_base,
-            period_factors_e12: kind.period_factors_e12,
-            magnitude_e12: kind.magnitude_e12,
-        });
-        Self {
-            head_norms: wire.head_norms,
-            output_norms: wire.output_norms,
-            norm_offset: wire.norm_offset,
-            gelu_gate: wire.gelu_gate,
-            scaled_embedding: wire.scaled_embedding,
-            fused_projections: wire.fused_projections,
-            score_width: wire.score_width,
-            layer_kinds: wire.layer_kinds,
-            experts: wire.experts.map(|v1::Experts { count, active, normalises }| Experts {
-                count,
-                active,
-                normalises,
-            }),
-            joint_head_norms: wire.joint_head_norms,
-            attention_kinds: kinds.collect(),
-        }
-    }
-}
-
-impl From<DecoderFeatures> for v1::DecoderFeatures {
-    fn from(features: DecoderFeatures) -> Self {
-        let kinds = features.attention_kinds.into_iter().map(|kind| v1::AttentionKind {
-            window: kind.window,
-            rotary_width: kind.rotary_width,
-            rotary_base: kind.rotary_base,
-            period_factors_e12: kind.period_factors_e12,
-            magnitude_e12: kind.magnitude_e12,
-        });
-        Self {
-            head_norms: features.head_norms,
-            output_norms: features.output_norms,
-            norm_offset: features.norm_offset,
-            gelu_gate: features.gelu_gate,
-            scaled_embedding: features.scaled_embedding,
-            fused_projections: features.fused_projections,
-            score_width: features.score_width,
-            layer_kinds: features.layer_kinds,
-            experts: features.experts.map(|Experts { count, active, normalises }| v1::Experts {
-                count,
-                active,
-                normalises,
-            }),
-            joint_head_norms: features.joint_head_norms,
-            attention_kinds: kinds.collect(),
-        }
     }
 }
 
