@@ -139,11 +139,11 @@ impl Model {
     }
 }
 
-/// Returns a model in each weight format, and of each architecture in turn.
+/// Returns a model in each weight format of the recorded claims, and of each architecture in turn.
 pub(super) fn every_format() -> Vec<Model> {
     let architectures = ["llama", "qwen2", "qwen3", "gemma3", "phi3"].into_iter().cycle();
     architectures
-        .zip(WeightFormat::ALL)
+        .zip(WeightFormat::ALL.into_iter().filter(|format| *format != WeightFormat::Mxfp4))
         .map(|(architecture, format)| Model::gguf(architecture, format))
         .collect()
 }

@@ -68,6 +68,7 @@ macro_rules! kernels_for {
             kernel::<11>,
             kernel::<12>,
             kernel::<13>,
+            kernel::<14>,
         ];
         &Kernels { stored: STORED, int8 }
     }};

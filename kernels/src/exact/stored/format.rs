@@ -8,6 +8,9 @@ pub(crate) const GROUP: usize = 32;
 pub(super) const IQ4_CODES: [i8; 16] =
     [-127, -104, -83, -65, -49, -35, -22, -10, 1, 13, 25, 38, 53, 69, 89, 113];
 
+/// The signed codes for which the nibbles of MXFP4 stand, which are twice their values in E2M1.
+pub(super) const MXFP4_CODES: [i8; 16] = [0, 1, 2, 3, 4, 6, 8, 12, 0, -1, -2, -3, -4, -6, -8, -12];
+
 /// The encoding of a tensor's values. The names of the quantised formats are GGUF's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WeightFormat {
@@ -24,6 +27,9 @@ pub enum WeightFormat {
     Q6K,
     Iq4Nl,
     Iq4Xs,
+    /// Blocks of an E8M0 scale and 32 values in E2M1. The low nibbles of a block's 16 bytes are the
+    /// values 0 to 15, and the high nibbles are the others.
+    Mxfp4,
     /// Groups that are quantised like activations, each with a scale in f32. No file has this format,
     /// which only [`crate::exact::PoolScope::requantise`] writes.
     Int8,
@@ -39,7 +45,7 @@ pub(super) struct WeightGroup {
 
 impl WeightFormat {
     /// The formats of files.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::F32,
         Self::F16,
         Self::Bf16,
@@ -53,7 +59,17 @@ impl WeightFormat {
         Self::Q6K,
         Self::Iq4Nl,
         Self::Iq4Xs,
+        Self::Mxfp4,
     ];
+
+    /// The formats that the CUDA kernels decode, which are the first ones of [`Self::ALL`].
+    pub const ON_GPU: [Self; 13] = *Self::ALL.first_chunk().expect("GPUs have fewer formats");
+
+    /// Whether the CUDA kernels decode this format.
+    #[must_use]
+    pub const fn runs_on_gpu(self) -> bool {
+        (self as usize) < Self::ON_GPU.len()
+    }
 
     /// Returns the number of weights in a block, and the block's size in bytes.
     #[inline(always)]
@@ -71,6 +87,7 @@ impl WeightFormat {
             Self::Q5K => (256, 176),
             Self::Q6K => (256, 210),
             Self::Iq4Xs => (256, 136),
+            Self::Mxfp4 => (32, 17),
             Self::Int8 => (32, 36),
         }
     }
@@ -80,7 +97,13 @@ impl WeightFormat {
         self.block().0 > 1
     }
 
-    /// Whether the codes are signed bytes, and the groups have no offset.
+    /// Whether the groups of a quantised format have an offset.
+    #[inline(always)]
+    pub(super) const fn has_offset(self) -> bool {
+        !self.is_signed() && !matches!(self, Self::Mxfp4)
+    }
+
+    /// Whether the SIMD kernels multiply the codes as signed bytes.
     #[inline(always)]
     pub(super) const fn is_signed(self) -> bool {
         matches!(self, Self::Q8_0 | Self::Iq4Nl | Self::Iq4Xs | Self::Int8)
@@ -159,6 +182,15 @@ impl WeightFormat {
                 }
                 (scale, 0.0)
             }
+            Self::Mxfp4 => {
+                for i in 0..GROUP / 2 {
+                    (codes[i], codes[16 + i]) = (
+                        MXFP4_CODES[usize::from(block[1 + i] & 15)],
+                        MXFP4_CODES[usize::from(block[1 + i] >> 4)],
+                    );
+                }
+                (mxfp4_scale(block[0]), 0.0)
+            }
             Self::Q4K | Self::Q5K => {
                 let low = &block[bytes - 128 + index / 2 * GROUP..][..GROUP];
                 for i in 0..GROUP {
@@ -203,6 +235,13 @@ fn six_bit_scales(packed: &[u8], index: usize) -> [u8; 2] {
     }
     let low = packed[index + 4];
     [(low & 15) | (packed[index - 4] >> 6 << 4), (low >> 4) | (packed[index] >> 6 << 4)]
+}
+
+/// Returns 2^(`byte` − 128), which is half the E8M0 scale because the codes are doubled. The bytes 0
+/// and 1 give subnormal numbers. The byte 255 gives 2¹²⁷, as in llama.cpp, rather than NaN.
+#[inline(always)]
+fn mxfp4_scale(byte: u8) -> f32 {
+    f32::from_bits(if byte < 2 { 1 << (21 + byte) } else { u32::from(byte - 1) << 23 })
 }
 
 #[inline(always)]

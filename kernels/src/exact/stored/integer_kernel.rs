@@ -8,7 +8,7 @@
 use super::{
     activations::ActivationGroup,
     format::{GROUP, WeightFormat},
-    unpack::{self, GroupSink, Unpacked},
+    unpack::{self, GroupSink, MXFP4_BIAS, Unpacked},
     words::{Prefetcher, ROWS_MAX, RowCursor, SignTerms, Words},
 };
 use crate::exact::matrix::MatrixMut;
@@ -309,12 +309,18 @@ impl<W: Words> GroupSink<W> for TileWriter<'_, W> {
 fn add_run<W: Words>(
     format: WeightFormat,
     (group, x, part): (&Unpacked<W>, &ActivationGroup, usize),
-    dots: W,
+    mut dots: W,
     sums: W,
 ) -> W {
+    if format == WeightFormat::Mxfp4 {
+        // The correction is −128 times the sum of the activations' codes, and 12 = 128/16 + 128/32.
+        const { assert!(MXFP4_BIAS == 12) };
+        let sum = W::splat(x.sign_correction.cast_unsigned());
+        dots = dots.add_integers(sum.shift_right_signed(4).add_integers(sum.shift_right_signed(5)));
+    }
     let sums = group.scales[part].mul(W::splat_float(x.scale)).mul_add(dots.to_floats(), sums);
     match format {
-        _ if format.is_signed() => sums,
+        _ if !format.has_offset() => sums,
         WeightFormat::Q6K => group.offsets[part].mul_add(W::splat_float(x.half_totals[part]), sums),
         _ => group.offsets[part].mul_add(W::splat_float(x.total), sums),
     }

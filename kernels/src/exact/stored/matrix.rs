@@ -144,7 +144,7 @@ vectorised! {
     /// Converts the weights of a row, from column `first` on, to f32. The conversion is exact,
     /// except that adding a stored offset rounds once.
     pub fn widen<V>(matrix: &StoredMatrix<'_>, row: usize, first: usize, to: &mut [f32]) {
-        use WeightFormat::{Bf16, F16, F32, Iq4Nl, Iq4Xs, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
+        use WeightFormat::{Bf16, F16, F32, Iq4Nl, Iq4Xs, Mxfp4, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
         assert!(first + to.len() <= matrix.columns, "the columns lie within the matrix");
         let row = matrix.row(row);
         // A product reads a short part of many rows, which defeats the hardware prefetcher.
@@ -180,6 +180,7 @@ vectorised! {
             Q6K => dequantise::<V>(Q6K, row, first, to),
             Iq4Nl => dequantise::<V>(Iq4Nl, row, first, to),
             Iq4Xs => dequantise::<V>(Iq4Xs, row, first, to),
+            Mxfp4 => dequantise::<V>(Mxfp4, row, first, to),
             WeightFormat::Int8 => unreachable!("requantised weights are never widened"),
         }
     }

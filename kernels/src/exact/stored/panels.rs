@@ -32,7 +32,7 @@ impl StoredMatrix<'_> {
 vectorised! {
     /// Packs a part of the matrix, or its transpose, into panels that start `step` elements apart.
     pub(crate) fn pack_stored<V>(matrix: &StoredMatrix<'_>, part: Part, is_transposed: bool, to: (&mut [f32], usize)) {
-        use WeightFormat::{Bf16, F16, F32, Iq4Nl, Iq4Xs, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
+        use WeightFormat::{Bf16, F16, F32, Iq4Nl, Iq4Xs, Mxfp4, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
         assert!(matrix.packs_directly(&part.1, is_transposed), "the part consists of whole vectors");
         // Each arm passes a constant, so that the loops are compiled for that format alone.
         match (matrix.format, is_transposed) {
@@ -52,6 +52,7 @@ vectorised! {
             (Q6K, _) => pack_groups::<V>(Q6K, matrix, part, to),
             (Iq4Nl, _) => pack_groups::<V>(Iq4Nl, matrix, part, to),
             (Iq4Xs, _) => pack_groups::<V>(Iq4Xs, matrix, part, to),
+            (Mxfp4, _) => pack_groups::<V>(Mxfp4, matrix, part, to),
             (WeightFormat::Int8, _) => unreachable!("requantised weights are never widened"),
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn quantised_dot<'a>(
             let sum: i32 =
                 codes.iter().zip(x_codes).map(|(w, x)| i32::from(*w) * i32::from(*x)).sum();
             result = (weights.scales[part] * x.scale).mul_add(sum as f32, result);
-            if !format.is_signed() {
+            if format.has_offset() {
                 let total = if run == GROUP { x.total } else { x.half_totals[part] };
                 result = weights.offsets[part].mul_add(total, result);
             }

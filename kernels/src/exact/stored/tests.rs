@@ -30,6 +30,10 @@ fn weights(rng: &mut Draw, format: WeightFormat, count: usize) -> Vec<u8> {
         _ => &[1],
     };
     for block in bytes.chunks_mut(format.block().1) {
+        if format == WeightFormat::Mxfp4 {
+            block[0] = 120 + block[0] % 8;
+            continue;
+        }
         for &at in exponents {
             let is_wide = matches!(format, WeightFormat::F32 | WeightFormat::Bf16);
             block[at] = block[at] & 0xbf | if is_wide { 0x3c } else { 0 };
@@ -117,7 +121,7 @@ fn every_instruction_set_projects_as_the_definition_does() {
 fn extreme_codes_do_not_saturate() {
     for format in WeightFormat::ALL.into_iter().filter(|format| format.is_quantised()) {
         for (byte, activation) in
-            [(0xff, 1.0), (0xff, -1.0), (0x80, 1.0), (0x80, -1.0), (0x7f, 1.0)]
+            [(0xff, 1.0), (0xff, -1.0), (0x80, 1.0), (0x80, -1.0), (0x7f, 1.0), (0x77, -1.0)]
         {
             let mut bytes = vec![byte; 32 * format.row_bytes(256).unwrap()];
             for block in bytes.chunks_mut(format.block().1) {
@@ -158,6 +162,29 @@ fn quantised_products_have_known_answers_close_to_the_widened_ones() {
     };
     // Released workers have the first 11 formats.
     assert_eq!([11, 13].map(digest), [2_746_177_098_842_848_611, 17_535_034_947_713_026_557]);
+}
+
+#[test]
+fn every_mxfp4_scale_gives_a_power_of_two_times_the_e2m1_values() {
+    let e2m1 = [0.0, 0.5, 1.0, 1.5, 2.0, 3.0, 4.0, 6.0];
+    let nibble = |i: usize| if i < 16 { i } else { 31 - i };
+    let block =
+        |scale| (0..16).fold(vec![scale], |block, i| [block, vec![i | (15 - i) << 4]].concat());
+    let bytes: Vec<u8> = (0..=255).flat_map(block).collect();
+    let matrix = StoredMatrix::new(WeightFormat::Mxfp4, &bytes, 32);
+    let weight = |at: usize| {
+        let size = e2m1[nibble(at % 32) % 8] * 2_f64.powi(at as i32 / 32 - 127);
+        (if nibble(at % 32) < 8 { size } else { 0.0 - size }) as f32
+    };
+    let expected: Vec<f32> = (0..256 * 32).map(weight).collect();
+    let x = floats(&mut Draw::new(&[6; 32], 0), 13 * 32);
+    for instructions in InstructionSet::available() {
+        assert!(bits(&widened(instructions, &matrix)) == bits(&expected), "{instructions:?}");
+        for x in [&x[..32], &x].map(|x| Matrix::new(x, 32)) {
+            let out = project(&mut ThreadPool::new(instructions, 1), x, &[matrix]);
+            assert!(bits(&out) == bits(&defined(x, &matrix)), "{instructions:?}");
+        }
+    }
 }
 
 #[test]

@@ -3,18 +3,29 @@
 #![allow(unsafe_code, clippy::needless_range_loop)] // counted loops unroll into registers
 
 use super::{
-    format::{GROUP, IQ4_CODES, WeightFormat},
+    format::{GROUP, IQ4_CODES, MXFP4_CODES, WeightFormat},
     words::{RowCursor, Words},
 };
 
 const NIBBLES: u32 = 0x0f0f_0f0f;
+/// The amount that is added to the codes of MXFP4, because products of small unsigned codes take
+/// half the instructions of signed ones without VNNI. The kernels subtract it from the integer sums.
+pub(super) const MXFP4_BIAS: i8 = 12;
+const BIASED_MXFP4_CODES: [i8; 16] = {
+    let (mut codes, mut i) = (MXFP4_CODES, 0);
+    while i < codes.len() {
+        codes[i] += MXFP4_BIAS;
+        i += 1;
+    }
+    codes
+};
 
 /// One group of several rows, with the values of [`super::format::WeightGroup`].
 #[derive(Clone, Copy)]
 pub(super) struct Unpacked<W> {
     pub(super) codes: [W; 8],
     pub(super) scales: [W; 2],
-    /// The offsets, which are arbitrary for signed codes.
+    /// The offsets, which are arbitrary in a format that has none.
     pub(super) offsets: [W; 2],
 }
 
@@ -62,9 +73,14 @@ pub(super) unsafe fn block<W: Words>(
             WeightFormat::Iq4Nl => {
                 sink.prefetch(at, 18);
                 let scale = at.load::<W>(0)[0].halves_to_floats()[0];
-                sink.take(format, iq4_group(at.load(2), scale));
+                sink.take(format, table_group(&IQ4_CODES, at.load(2), scale));
             }
             WeightFormat::Iq4Xs => iq4_xs_block(sink, at),
+            WeightFormat::Mxfp4 => {
+                sink.prefetch(at, 17);
+                let scale = mxfp4_scales(at.load::<W>(0)[0]);
+                sink.take(format, table_group(&BIASED_MXFP4_CODES, at.load(1), scale));
+            }
             _ => unreachable!("the weights are quantised"),
         }
     }
@@ -118,17 +134,27 @@ unsafe fn iq4_xs_block<W: Words>(sink: &mut impl GroupSink<W>, at: RowCursor) {
         let factor = low.and(15).or(high.and(0x30)).to_floats().add(W::splat_float(-32.0));
         // SAFETY: the last 128 bytes of the block hold the nibbles of all eight groups.
         let nibbles = unsafe { at.load(8 + 16 * group) };
-        sink.take(WeightFormat::Iq4Xs, iq4_group(nibbles, scale.mul(factor)));
+        sink.take(WeightFormat::Iq4Xs, table_group(&IQ4_CODES, nibbles, scale.mul(factor)));
         (low, high) = (low.shift_right(4), high.shift_right(2));
     }
 }
 
+/// Converts the E8M0 scale in the lowest byte of each word as [`WeightFormat::group`] does.
 #[inline(always)]
-fn iq4_group<W: Words>(nibbles: [W; 4], scale: W) -> Unpacked<W> {
+fn mxfp4_scales<W: Words>(words: W) -> W {
+    let (byte, one) = (words.and(255), W::splat(1));
+    let normal = byte.max_integers(one).add_integers(W::splat(u32::MAX)).shift_left(23);
+    // The two subnormal scales are below all normal ones.
+    normal.max_integers(byte.and(1).add_integers(one).shift_left(21))
+}
+
+/// Unpacks a group whose nibbles are indices into a table of codes.
+#[inline(always)]
+fn table_group<W: Words>(table: &[i8; 16], nibbles: [W; 4], scale: W) -> Unpacked<W> {
     let mut codes = [scale; 8];
     for j in 0..4 {
-        codes[j] = nibbles[j].and(NIBBLES).look_up(&IQ4_CODES);
-        codes[4 + j] = nibbles[j].shift_right(4).and(NIBBLES).look_up(&IQ4_CODES);
+        codes[j] = nibbles[j].and(NIBBLES).look_up(table);
+        codes[4 + j] = nibbles[j].shift_right(4).and(NIBBLES).look_up(table);
     }
     Unpacked::uniform(codes, scale, scale)
 }

@@ -66,7 +66,7 @@ impl KnownAnswers {
         let mut draw = Draw::new(&[0; 32], 0);
         let inputs: Vec<f32> =
             (0..INPUTS).map(|_| f32::from(draw.next_u32() as i16) / 9_001.0).collect();
-        let weights = WeightFormat::ALL.map(|format| {
+        let weights = WeightFormat::ON_GPU.map(|format| {
             // The mask keeps every half and every f32 between 2⁻³¹ and 1 in magnitude.
             let half = |_| (draw.next_u32() as u16 & 0xbbff | 0x3000).to_le_bytes();
             let halves = WEIGHTS[0] * format.row_bytes(WEIGHTS[1]).unwrap_or(0) / 2;

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use crate::cuda::error::CudaError;
 use crate::cuda::module::Module;
 
+use crate::exact::WeightFormat;
 use crate::gpu::{DriverError, device::Device, module::EXACT};
 
 /// The reason why a GPU cannot compute for a model.
@@ -15,6 +16,9 @@ pub enum DeviceError {
     /// This failure affects only the model that met it.
     #[error("the GPU has too little free memory")]
     OutOfMemory,
+    /// This failure also affects only the model that met it.
+    #[error("GPUs do not support weights in the format {0:?}: run this model on the CPU")]
+    UnsupportedFormat(WeightFormat),
     /// No context could be created, as on a GPU that another process holds exclusively.
     #[error("the GPU cannot be opened: {0}")]
     Unavailable(DriverError),

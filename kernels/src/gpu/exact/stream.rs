@@ -174,9 +174,13 @@ impl GpuStream {
         array
     }
 
-    /// Copies a weight matrix to the device without converting it.
+    /// Copies a weight matrix to the device without converting it. The stream fails if GPUs do not
+    /// support its format.
     #[must_use]
     pub fn weights(&self, matrix: &StoredMatrix<'_>) -> DeviceWeights {
+        if !matrix.format().runs_on_gpu() {
+            self.failure.get_or_init(|| DeviceError::UnsupportedFormat(matrix.format()));
+        }
         let (mut words, mut offset) = (DeviceArray::default(), 0);
         self.fit(&mut words, matrix.natural_order().map(<[u8]>::len).sum::<usize>().div_ceil(4));
         for bytes in matrix.natural_order() {
