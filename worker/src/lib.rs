@@ -81,6 +81,7 @@ use matrixai_protocol::{
     Hash,
     ids::machine_id,
     language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION},
+    spec::EXTENDED_MODELS_RULES_VERSION,
 };
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
@@ -487,6 +488,7 @@ async fn run_worker(
                         shares_inputs: disputes && config.artifacts.share,
                         delegated_keys: has_teams,
                         buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
+                        extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,
                         ..arrays.containers.features()
                     };
                     declaration.set_features(takes_features.then(features));

@@ -164,7 +164,7 @@ fn changed(spec: v1::TrainingSpec, change: impl FnOnce(&mut LanguageSpec)) -> Tr
 
 fn with_adapter(language: &mut LanguageSpec) {
     let file = ModelFile { name: "model.safetensors".to_owned(), sha256: [1; 32], bytes: 1 };
-    let targets = language.decoder.projections().to_vec();
+    let targets = language.decoder.projections();
     language.base = Some(BaseModel { hub: None, files: vec![file] });
     language.lora = Some(Lora { rank: 1, alpha_e12: E12, targets, start: None });
 }
@@ -213,6 +213,58 @@ fn options_and_little_memory_keep_earlier_workers_out_of_the_job_and_its_replays
         assert_eq!(sim.job(job).state, JobState::Seeding);
         // The large model would train for days of simulated time.
         if case == 0 {
+            settled(&mut sim, job);
+            assert!(sim.job(job).external_verifiers.is_empty());
+        }
+    }
+}
+
+/// Declares a current worker with these further features.
+fn declare(sim: &mut Sim, name: &str, features: &str) {
+    let line =
+        format!("capacity containers=none decoder_features=yes training_options=yes {features}");
+    sim.send(name, command_of(&sim.world, name, line.trim_end(), ""));
+}
+
+/// Returns a training of an adapter whose decoder is nested, and has an extended layer if `has_sinks`.
+fn extended(has_sinks: bool) -> TrainingSpec {
+    changed(spec(3, 4, 0), |language| {
+        let extensions = &mut language.decoder.features.extensions;
+        (extensions.nested, extensions.attention_sinks) = (true, has_sinks);
+        with_adapter(language);
+    })
+}
+
+#[test]
+fn extensions_are_stored_and_keep_earlier_workers_out_of_the_job_and_its_replays() {
+    let spec = extended(false);
+    let bytes = postcard::to_vec(&spec).unwrap();
+    assert_eq!(postcard::from_bytes::<TrainingSpec>(&bytes).unwrap(), spec);
+    let mut sim = market(&[256_000_000; 4], 4);
+    for name in ["m1", "m2", "m3", "m4"] {
+        declare(&mut sim, name, "");
+    }
+    let job = sim.submit(3, (&spec).into(), 3_600);
+    for name in ["m1", "m2", "m3"] {
+        assert_eq!(sim.job(job).state, JobState::Waiting);
+        declare(&mut sim, name, "extended_models=yes");
+    }
+    assert_eq!(sim.job(job).state, JobState::Seeding);
+    settled(&mut sim, job);
+    assert!(sim.job(job).external_verifiers.is_empty());
+}
+
+#[test]
+fn a_gpu_is_hired_only_for_layers_that_it_can_compute() {
+    for has_sinks in [false, true] {
+        let mut sim = market(&[256_000_000; 4], 4);
+        declare(&mut sim, "m1", "extended_models=yes");
+        declare(&mut sim, "m2", "extended_models=yes");
+        declare(&mut sim, "m3", "extended_models=yes device=cuda");
+        let job = sim.submit(3, (&extended(has_sinks)).into(), 3_600);
+        assert_eq!(sim.job(job).state == JobState::Waiting, has_sinks);
+        if has_sinks {
+            declare(&mut sim, "m4", "extended_models=yes");
             settled(&mut sim, job);
             assert!(sim.job(job).external_verifiers.is_empty());
         }

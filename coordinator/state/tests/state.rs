@@ -19,6 +19,7 @@ mod outages;
 mod pools;
 mod properties;
 mod records;
+mod released_decoders;
 mod reruns;
 mod reserve;
 mod sellers;

@@ -32,6 +32,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "marked_answers": of.marked_answers,
             "delegated_keys": of.delegated_keys,
             "buyer_rewards": of.buyer_rewards,
+            "extended_models": of.extended_models,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

@@ -144,7 +144,8 @@ fn machines_keep_their_fields() {
          features.step_sync features.decoder_features features.streams features.private_networks \
          features.inference features.models_on_gpu features.verified_programs \
          features.disputes features.training_options features.storage features.shares_inputs \
-         features.encryption features.marked_answers features.delegated_keys features.buyer_rewards",
+         features.encryption features.marked_answers features.delegated_keys features.buyer_rewards \
+         features.extended_models",
     );
 }
 

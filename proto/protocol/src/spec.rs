@@ -6,7 +6,10 @@
 mod needs;
 mod stored;
 
-pub use needs::{TRAINING_OPTIONS_QUERY, WorkerNeeds};
+pub use needs::{
+    CPU_QUERY, EXTENDED_MODELS_QUERY, EXTENDED_MODELS_RULES_VERSION, TRAINING_OPTIONS_QUERY,
+    WorkerNeeds,
+};
 
 use serde::{Deserialize, Serialize};
 

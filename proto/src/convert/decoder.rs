@@ -286,6 +286,7 @@ impl From<Mixer> for v1::Mixer {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use prost::Message as _;

@@ -146,6 +146,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         marked_answers: state.abilities(row.id).contains(Abilities::MARKED_ANSWERS),
         delegated_keys: state.abilities(row.id).contains(Abilities::DELEGATED_KEYS),
         buyer_rewards: state.abilities(row.id).contains(Abilities::BUYER_REWARDS),
+        extended_models: state.abilities(row.id).contains(Abilities::EXTENDED_MODELS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),

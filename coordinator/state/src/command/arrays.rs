@@ -374,6 +374,8 @@ impl Abilities {
     pub const DELEGATED_KEYS: Self = Self(4_096);
     /// The worker trains with rewards that the job's buyer signs.
     pub const BUYER_REWARDS: Self = Self(8_192);
+    /// The worker supports decoders with extensions, and the other architectures of data format 7.
+    pub const EXTENDED_MODELS: Self = Self(16_384);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -213,6 +213,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::MARKED_ANSWERS, c.marked_answers)
         .with(Abilities::DELEGATED_KEYS, c.delegated_keys)
         .with(Abilities::BUYER_REWARDS, c.training_options && c.buyer_rewards)
+        .with(Abilities::EXTENDED_MODELS, c.training_options && c.extended_models)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -30,18 +30,23 @@ pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     of_language().unwrap_or_else(|| spec.dataset_bytes.saturating_add(copies))
 }
 
-/// Returns whether a machine's worker supports a job's options, and has the memory that it needs
-/// for the job.
+/// Returns whether a machine's worker supports a job's model and options on the device whose speed
+/// was measured, and has the memory that it needs for the job.
 pub(crate) fn can_hold(state: &State, machine: MachineId, spec: &TrainingSpec) -> bool {
-    let is_current = state.abilities(machine).contains(Abilities::TRAINING_OPTIONS);
-    let needed = match spec.language_needs().filter(|_| !is_current) {
+    let (abilities, needs) = (state.abilities(machine), spec.language_needs());
+    let needed = match needs.filter(|_| !abilities.contains(Abilities::TRAINING_OPTIONS)) {
         Some(needs) => needs.older_worker_bytes,
         None => Some(memory_bytes(spec)),
     };
     let ram_bytes = state.machines.get(&machine).map_or(0, |row| row.inventory.ram_bytes);
-    let has_buyer_rewards = spec.language_needs().is_some_and(|needs| needs.has_buyer_rewards);
-    needed.is_some_and(|needed| needed <= ram_bytes)
-        && (!has_buyer_rewards || state.abilities(machine).contains(Abilities::BUYER_REWARDS))
+    let is_able = needs.is_none_or(|needs| {
+        let required = Abilities::default()
+            .with(Abilities::BUYER_REWARDS, needs.has_buyer_rewards)
+            .with(Abilities::EXTENDED_MODELS, needs.has_extended_model);
+        abilities.contains(required)
+            && !(needs.is_cpu_only && abilities.contains(Abilities::MODELS_ON_GPU))
+    });
+    is_able && needed.is_some_and(|needed| needed <= ram_bytes)
 }
 
 /// Starts a job for which the market has found all machines. The machines' rows already name the

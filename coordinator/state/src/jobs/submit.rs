@@ -25,7 +25,10 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::{
-    array::Custody, language::LanguageSpec, spec::WorkerNeeds, steps::MACHINES_MAX,
+    array::Custody,
+    language::LanguageSpec,
+    spec::{CPU_QUERY, WorkerNeeds},
+    steps::MACHINES_MAX,
 };
 
 /// The query that requires support for private jobs. Workers of earlier versions cannot read
@@ -37,9 +40,6 @@ const STEP_SYNC_QUERY: &str = "step_sync == \"yes\"";
 /// The query that requires support for decoder features and GGUF files, which workers of earlier
 /// versions cannot train.
 const DECODER_FEATURES_QUERY: &str = "decoder_features == \"yes\"";
-/// The query that excludes machines whose measured speed is that of a GPU, since a perceptron trains
-/// on the CPU.
-const CPU_QUERY: &str = "device == \"cpu\"";
 
 /// Submits a training job. The checks are, in order: its name, its specification, its order terms
 /// and the owner's funds.
@@ -58,7 +58,8 @@ pub(crate) fn submit_training(
     let order = if cmd.spec.language().is_some() {
         language::require_fma(&cmd.order)
     } else {
-        // The order is kept as it is if the cluster has no GPU machine, or the query has no room.
+        // A perceptron trains on the CPU. The order is kept as it is if the cluster has no GPU machine, or
+        // the query has no room.
         let mut all = state.machines.abilities().iter();
         let has_gpus = all.any(|(_, abilities)| abilities.contains(Abilities::MODELS_ON_GPU));
         let restricted = has_gpus.then(|| cmd.order.with_condition(CPU_QUERY)).flatten();

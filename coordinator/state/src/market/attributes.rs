@@ -232,6 +232,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::MarkedAnswers => self.has(Abilities::MARKED_ANSWERS),
             TextAttribute::DelegatedKeys => self.has(Abilities::DELEGATED_KEYS),
             TextAttribute::BuyerRewards => self.has(Abilities::BUYER_REWARDS),
+            TextAttribute::ExtendedModels => self.has(Abilities::EXTENDED_MODELS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -421,6 +422,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Encryption
             | TextAttribute::MarkedAnswers
             | TextAttribute::BuyerRewards
+            | TextAttribute::ExtendedModels
             | TextAttribute::DelegatedKeys
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
@@ -470,6 +472,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Encryption
         | TextAttribute::MarkedAnswers
         | TextAttribute::BuyerRewards
+        | TextAttribute::ExtendedModels
         | TextAttribute::DelegatedKeys
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures

@@ -8,6 +8,13 @@ const GIB: u64 = 1 << 30;
 pub const TRAINING_OPTIONS_QUERY: &str = "training_options == \"yes\"";
 /// The query for workers that train with the buyer's rewards. They also have all training options.
 const BUYER_REWARDS_QUERY: &str = "buyer_rewards == \"yes\"";
+/// The query for workers that support [`crate::language::DecoderExtensions`] and the other architectures of
+/// the same release. They also have all training options, and take part in disputes.
+pub const EXTENDED_MODELS_QUERY: &str = "extended_models == \"yes\"";
+/// The first rules version in which workers can declare the feature `extended_models`.
+pub const EXTENDED_MODELS_RULES_VERSION: u32 = 7;
+/// The query that excludes the machines whose measured speed is that of a GPU.
+pub const CPU_QUERY: &str = "device == \"cpu\"";
 
 /// The memory that a member of a job needs, including that of the data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +25,11 @@ pub struct WorkerNeeds {
     pub older_worker_bytes: Option<u64>,
     /// Whether the job's buyer supplies its rewards, which workers before rules version 7 would ignore.
     pub has_buyer_rewards: bool,
+    /// Whether the decoder has extensions, which workers before rules version 7 cannot read.
+    pub has_extended_model: bool,
+    /// Whether GPUs lack kernels for the decoder. A machine that is measured as its GPU would compute it on
+    /// its CPU, and would miss the deadlines that follow from its measured speed.
+    pub is_cpu_only: bool,
 }
 
 impl TrainingSpec {
@@ -28,7 +40,9 @@ impl TrainingSpec {
         let own = if is_step { language.step_memory_bytes() } else { language.memory_bytes() };
         let own = own.saturating_add(self.dataset_bytes);
         let older = language.older_worker_memory_bytes(is_step).saturating_add(self.dataset_bytes);
-        let older_worker_bytes = language.options.is_default().then_some(older);
+        let has_extended_model = language.decoder.is_extended();
+        let older_worker_bytes =
+            (language.options.is_default() && !has_extended_model).then_some(older);
         // A difference within one GiB is not worth a further condition in the job's order.
         let alike = older_worker_bytes.filter(|older| older.div_ceil(GIB) == own.div_ceil(GIB));
         let has_buyer_rewards = language.options.buyer_rewards.is_some();
@@ -36,17 +50,25 @@ impl TrainingSpec {
             memory_bytes: alike.unwrap_or(own),
             older_worker_bytes,
             has_buyer_rewards,
+            has_extended_model,
+            is_cpu_only: !language.decoder.runs_on_gpu(),
         })
     }
 }
 
 impl WorkerNeeds {
-    /// Returns the condition that excludes the older workers that lack the job's options, or for which
-    /// `memory_bytes` is not enough.
+    /// Returns the condition that excludes the workers that lack the job's model or options, the older
+    /// ones for which `memory_bytes` is not enough, and GPUs that cannot compute the model.
     #[must_use]
     pub fn condition(self) -> Option<String> {
+        let queries = [
+            self.has_buyer_rewards.then_some(BUYER_REWARDS_QUERY),
+            self.has_extended_model.then_some(EXTENDED_MODELS_QUERY),
+            self.is_cpu_only.then_some(CPU_QUERY),
+        ];
+        let queries: Vec<&str> = queries.into_iter().flatten().collect();
         match self.older_worker_bytes {
-            None if self.has_buyer_rewards => Some(BUYER_REWARDS_QUERY.to_owned()),
+            _ if !queries.is_empty() => Some(queries.join(" && ")),
             None => Some(TRAINING_OPTIONS_QUERY.to_owned()),
             Some(older) if older == self.memory_bytes => None,
             Some(older) => {

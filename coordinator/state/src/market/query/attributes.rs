@@ -156,6 +156,8 @@ attributes! {
         DelegatedKeys = "delegated_keys",
         /// Whether the worker trains with rewards that the job's buyer signs: `yes` or `no`.
         BuyerRewards = "buyer_rewards",
+        /// Whether the worker supports the model architectures of data format 7: `yes` or `no`.
+        ExtendedModels = "extended_models",
     }
 }
 
@@ -246,7 +248,7 @@ impl Default for Attributes {
     fn default() -> Self {
         Self {
             numbers: [None; NUMBERS],
-            texts: Default::default(),
+            texts: [const { None }; TEXTS],
             provenance: [None; NUMBERS + TEXTS],
         }
     }
