@@ -19,6 +19,7 @@ mod datasets;
 mod disputes;
 mod encryption;
 mod everyday;
+mod families;
 mod fine_tuning;
 mod gangs;
 mod gateway;

@@ -25,13 +25,14 @@ use crate::{
     transfer::{Readers, Uploader},
     v1,
 };
-use matrixai_answers::{ModelShape, PinnedModel, TEXTS_BYTES_MAX};
+use matrixai_answers::{ModelShape, PinnedModel, TEXTS_BYTES_MAX, is_needed_by};
 use matrixai_kernels::exact::WeightFormat;
 use matrixai_model::{WeightFile, pieces, plan::Plan, weights};
 use matrixai_protocol::{
     Hash, MODEL_BYTES_MAX,
     language::{BaseModel, LanguageSpec, Lora, ModelFile},
     sha256,
+    spec::EXTENDED_MODELS_RULES_VERSION,
 };
 use matrixai_texts::{tokenizer::ModelTextFiles, unapplied};
 use std::sync::Arc;
@@ -230,7 +231,7 @@ impl InferenceSource {
     }
 
     /// Uploads the text files, the adapter, and the weights unless they are on the Hub. The weights
-    /// are sent as `pieces` if there are any.
+    /// are sent as `pieces` if there are any, without those that no layer uses.
     ///
     /// # Errors
     /// Fails if a file is too large, cannot be read or is refused.
@@ -254,7 +255,8 @@ impl InferenceSource {
             uploader.put_model_file(&local.path, &local.file).await?;
         }
         let files = if pieces.is_empty() { Vec::new() } else { self.map()?.0 };
-        for piece in pieces.iter().filter(|_| self.base.hub.is_none()) {
+        let layers = 0..self.shape.layers();
+        for piece in pieces.iter().filter(|of| self.base.hub.is_none() && is_needed_by(of, &layers)) {
             let range = piece.offset as usize..(piece.offset + piece.bytes) as usize;
             let bytes = files.get(piece.file as usize).and_then(|file| file.bytes().get(range));
             uploader
@@ -263,6 +265,22 @@ impl InferenceSource {
         }
         uploader.put(&self.texts).await.map(drop)
     }
+}
+
+/// Checks that a cluster can tell which of its workers support the architectures that need the
+/// feature `extended_models`.
+///
+/// # Errors
+/// Fails if the cluster's rules version is too old.
+pub fn check_extended_models(rules_version: u32) -> Result<()> {
+    if rules_version >= EXTENDED_MODELS_RULES_VERSION {
+        return Ok(());
+    }
+    Err(Error::refused(format!(
+        "this model's architecture needs rules version {EXTENDED_MODELS_RULES_VERSION}, but the \
+         cluster runs version {rules_version}"
+    ))
+    .with_hint(": run it on this computer with --here, or ask the operator to upgrade the cluster"))
 }
 
 /// Returns the hash of a model's files, which equals the one that

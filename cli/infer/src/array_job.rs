@@ -75,6 +75,9 @@ pub(crate) async fn submit(
         // excludes. That query itself would admit too many, because its conditions on offers bind only orders.
         if terms.verifiers.placement().is_some() || !plan.checking.verifiers.is_empty() {
             job.query = any_machine(machines.iter().map(Owned::id));
+        } else {
+            // The account's other machines may help, if they can run the model.
+            job.query = terms.machine_condition();
         }
         // The job must not wait for the account's next machines once its own rentals are over.
         job.within_s = (order.duration_s + 2 * ORDER_WAIT_S) as u32;

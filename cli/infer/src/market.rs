@@ -18,7 +18,7 @@ use matrixai_client::{
     transfer::{self, Readers},
 };
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{Hash, array::Work, money::fee_paid};
+use matrixai_protocol::{Hash, array::Work, money::fee_paid, spec::CPU_QUERY};
 use matrixai_streams::ResumableStream;
 use prost::Message as _;
 use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
@@ -79,8 +79,10 @@ pub struct MarketTerms {
     pub obstacle: Option<RentalObstacle>,
     /// The model's listing, if it is sold by use.
     pub listing: Option<CatalogListing>,
-    /// A condition on the workers of all machines, including the verifiers, or an empty text.
-    pub worker_condition: &'static str,
+    /// The conditions on the workers of all machines, including the verifiers.
+    pub worker_conditions: Vec<&'static str>,
+    /// Whether machines with a GPU would compute the model on their CPUs.
+    pub is_cpu_only: bool,
     /// The owners for whose machines the jobs are encrypted.
     pub trust: TrustOptions,
     /// Those owners' verified form and the jobs' key, which [`Self::admit_trust`] sets.
@@ -119,16 +121,32 @@ impl MarketTerms {
 
     /// Admits only machines whose workers meet this condition.
     pub fn require(&mut self, condition: &'static str) {
-        if std::mem::replace(&mut self.worker_condition, condition) != condition {
+        if !self.worker_conditions.contains(&condition) {
+            self.worker_conditions.push(condition);
             self.query = Some(all_of(&[self.query.as_deref().unwrap_or_default(), condition]));
         }
+    }
+
+    /// Returns the condition that keeps the buyer from paying for a GPU that cannot compute the model, or an
+    /// empty text. The buyer's own machines cost nothing, and a listing may have no other hosts.
+    pub(crate) const fn device_condition(&self) -> &'static str {
+        if self.is_cpu_only && !self.uses_own_machines && self.listing.is_none() {
+            CPU_QUERY
+        } else {
+            ""
+        }
+    }
+
+    /// Returns the condition that the client places on all machines, or an empty text.
+    pub(crate) fn machine_condition(&self) -> String {
+        all_of(&[all_of(&self.worker_conditions).as_str(), self.device_condition()])
     }
 
     /// Restricts a query to the workers that can run the model, which are the hosts of its listing
     /// if it has one.
     pub(crate) fn among_hosts(&self, query: &str) -> String {
         let hosts = self.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
-        all_of(&[hosts, self.worker_condition, query])
+        all_of(&[hosts, &self.machine_condition(), query])
     }
 }
 
@@ -230,7 +248,7 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
             },
         }),
         query: terms.query.clone().filter(|_| terms.uses_own_machines).unwrap_or_default(),
-        verifier_query: match terms.worker_condition {
+        verifier_query: match terms.machine_condition().as_str() {
             "" => terms.verifiers.text().to_owned(),
             condition => all_of(&[terms.verifiers.text(), condition]),
         },
@@ -258,6 +276,10 @@ pub(crate) struct Candidate {
     pub(crate) is_rented: bool,
     /// Whether the machine's worker takes part in refereed disputes.
     pub(crate) plays_disputes: bool,
+    /// Whether the machine's worker has the feature `extended_models`.
+    pub(crate) has_extended_models: bool,
+    /// Whether the machine's measured speed is that of a GPU.
+    pub(crate) is_gpu: bool,
 }
 
 impl Owned for Candidate {
@@ -277,6 +299,7 @@ impl Candidate {
         let (owner, is_rented) = (machine.party().to_vec(), !machine.agreement.is_empty());
         let plays_disputes = plays_disputes(&machine);
         let ram_bytes = machine.inventory.map_or(0, |inventory| inventory.ram_bytes);
+        let features = machine.features.unwrap_or_default();
         Self {
             id: machine.id,
             key: machine.key,
@@ -286,6 +309,8 @@ impl Candidate {
             offer,
             is_rented,
             plays_disputes,
+            has_extended_models: features.extended_models,
+            is_gpu: features.models_on_gpu,
         }
     }
 
@@ -308,10 +333,15 @@ impl Buyer {
         ram_bytes: u64,
     ) -> Result<Vec<Candidate>> {
         let query = terms.query.as_deref().unwrap_or_default();
-        if terms.uses_own_machines {
-            return self.held_machines(query).await;
+        let mut all = match terms.uses_own_machines {
+            true => self.held_machines(query).await?,
+            false => self.offered(&[query, terms.device_condition()], ram_bytes).await?,
+        };
+        // The CPU of such a machine has not been benchmarked.
+        for machine in all.iter_mut().filter(|of| of.is_gpu && terms.is_cpu_only) {
+            machine.speed = machine.speed.min(SPEED_DEFAULT);
         }
-        self.offered(&[query], ram_bytes).await
+        Ok(all)
     }
 
     /// Returns the machines that can be rented and match all queries, best value first. Those with

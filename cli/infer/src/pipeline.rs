@@ -145,13 +145,20 @@ struct Attempt {
     cached_tokens: u32,
 }
 
+/// The size of a stage's cache, in pages.
+#[derive(Debug, Clone, Copy)]
+struct StageCache {
+    pages: u64,
+    /// The pages that each sequence takes besides those of its tokens.
+    sequence_pages: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     model: Arc<PinnedModel>,
     cluster: Hash,
     stages: Vec<StageMachine>,
-    /// The number of pages in the smallest KV cache.
-    pages: u64,
+    caches: Vec<StageCache>,
     sequences_max: usize,
     running: BTreeMap<u64, Attempt>,
     next_id: u64,
@@ -165,22 +172,27 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Creates a pipeline whose stages each hold `capacity` tokens. Its sequences get ids from
+    /// Creates a pipeline whose stages hold `capacities` tokens. Its sequences get ids from
     /// `first_id` on, so that late output of an earlier pipeline cannot be taken for theirs.
     pub(crate) fn new(
         (model, cluster): (Arc<PinnedModel>, Hash),
         stages: Vec<StageMachine>,
-        (capacity, batch): (u64, usize),
+        (capacities, batch): (&[u64], usize),
         first_id: u64,
     ) -> Self {
         // Every stage needs a batch, and two more cover the time on the links.
         let batches = if stages.len() == 1 { 1 } else { stages.len() + 2 };
+        let cache = |(stage, capacity): (&StageMachine, &u64)| StageCache {
+            pages: capacity / PAGE_TOKENS as u64,
+            sequence_pages: model.sequence_pages(&stage.layers),
+        };
+        let caches = stages.iter().zip(capacities).map(cache).collect();
         Self {
             model,
             cluster,
             outboxes: vec![Vec::new(); stages.len()],
             stages,
-            pages: capacity / PAGE_TOKENS as u64,
+            caches,
             sequences_max: batches * batch,
             running: BTreeMap::new(),
             next_id: first_id,
@@ -212,7 +224,12 @@ impl Pipeline {
         };
         let has_place = self.running.len() < self.sequences_max
             || may_overfill && self.running.len() < 2 * self.sequences_max && is_below_share();
-        self.is_idle() || has_place && needed <= self.pages
+        self.is_idle() || has_place && self.holds(needed, self.running.len() + 1)
+    }
+
+    /// Returns whether every stage can cache so many pages of tokens and the states of so many sequences.
+    fn holds(&self, pages: u64, sequences: usize) -> bool {
+        self.caches.iter().all(|of| pages + sequences as u64 * of.sequence_pages <= of.pages)
     }
 
     fn pages_used(&self) -> u64 {
@@ -371,7 +388,7 @@ impl Pipeline {
         if !tokens.is_empty() {
             traces[0].given.extend(&tokens);
             traces[0].rows_in += tokens.len();
-            while self.pages_used() > self.pages && self.running.len() > 1 {
+            while self.running.len() > 1 && !self.holds(self.pages_used(), self.running.len()) {
                 let youngest = self.running.keys().next_back().copied();
                 let preempted = youngest.and_then(|youngest| self.cancel(youngest));
                 self.preempted.extend(preempted);

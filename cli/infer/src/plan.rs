@@ -150,10 +150,9 @@ impl Placement {
         self.stages.len()
     }
 
-    /// Returns the number of layers of the largest stage.
-    #[must_use]
-    pub fn stage_layers_max(&self) -> usize {
-        self.stages.iter().map(ExactSizeIterator::len).max().unwrap_or(0)
+    /// Iterates over the layers of each stage.
+    pub fn stage_layers(&self) -> impl Iterator<Item = Range<usize>> {
+        self.stages.iter().map(|layers| layers.start as usize..layers.end as usize)
     }
 
     #[must_use]
@@ -306,7 +305,7 @@ impl Plan {
         if placement.machines.iter().flat_map(|of| &of.offer).any(|of| of.duration_max_s < wanted_s)
         {
             let lasts = format!("rent_max >= {wanted_s}");
-            let queries = [terms.query.as_deref().unwrap_or_default(), &lasts];
+            let queries = [terms.query.as_deref().unwrap_or_default(), terms.device_condition(), &lasts];
             let lasting = place(&buyer.offered(&queries, ram_bytes).await?);
             let owners = count_owners(&placement.machines).min(2);
             placement =
@@ -510,18 +509,20 @@ impl Plan {
 
 /// Returns the number of operations that a range of layers needs for one token.
 fn operations(model: &PinnedModel, layers: &Range<u32>) -> f64 {
-    let (per_layer, head) = match &model.shape {
+    let (products, head) = match &model.shape {
         ModelShape::Decoder(decoder) => {
-            let weights = decoder.multiplied_per_block() as f64;
+            let range = layers.start as usize..layers.end as usize;
+            // The context is unknown, so only the mixers whose cost does not depend on it are counted.
+            let weights = (decoder.multiplied_in(range.clone()) + decoder.mixer_ops(range, 0) / 2) as f64;
             let per_logit = f64::from(decoder.width) + SAMPLING_OPS / 2.0;
             (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * per_logit)
         }
         ModelShape::Encoder(config) => {
-            (f64::from(config.width) * f64::from(4 * config.width + 2 * config.inner), 0.0)
+            let weights = f64::from(config.width) * f64::from(4 * config.width + 2 * config.inner);
+            (layers.len() as f64 * weights, 0.0)
         }
     };
-    2.0 * (layers.len() as f64 * per_layer
-        + if layers.end == model.all_layers().end { head } else { 0.0 })
+    2.0 * (products + if layers.end == model.all_layers().end { head } else { 0.0 })
 }
 
 /// The memory in bytes and the operations per token of every range of layers, by its end and start.

@@ -1,10 +1,16 @@
 //! Keeps the options that choose a batch's machines in its directory, so that a command which
 //! continues the batch without them does not send its prompts to other machines. The queries also
-//! exclude the workers that are too old for a request.
+//! exclude the workers that are too old for a request or a model.
 
 use crate::{batch::Batch, journal::replace, market::MarketTerms, plan::Plan};
-use matrixai_answers::convert::needs_current_worker;
-use matrixai_client::{Error, Result, inference::InferenceSource, market::VerifierQuery, text};
+use matrixai_answers::{ModelShape, convert::needs_current_worker};
+use matrixai_client::{
+    Client, Error, Result,
+    inference::{InferenceSource, check_extended_models},
+    market::VerifierQuery,
+    text,
+};
+use matrixai_protocol::spec::EXTENDED_MODELS_QUERY;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -53,8 +59,10 @@ impl MarketTerms {
         })
     }
 
-    /// Admits only current workers if older ones would answer one of the batch's requests differently.
+    /// Admits only the workers that know the batch's architecture, and only current workers if older ones
+    /// would answer one of its requests differently.
     pub fn admit_requests(&mut self, batch: &Batch) {
+        self.admit_shape(&batch.pinned.model.shape);
         if batch.sequences().any(needs_current_worker) {
             self.require(CURRENT_WORKER);
         }
@@ -62,9 +70,33 @@ impl MarketTerms {
 
     /// Admits only current workers if older ones cannot load the model.
     pub fn admit_model(&mut self, source: &InferenceSource) {
+        self.admit_shape(source.shape());
         if source.needs_current_workers() {
             self.require_current_workers();
         }
+    }
+
+    /// Admits only the workers that know an architecture, and rents no GPU that cannot compute it.
+    pub fn admit_shape(&mut self, shape: &ModelShape) {
+        self.is_cpu_only = !shape.runs_on_gpu();
+        if shape.is_extended() {
+            self.require(EXTENDED_MODELS_QUERY);
+        }
+    }
+
+    /// Checks that the cluster can evaluate the conditions that these terms place on workers.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable, or if its rules are too old for the model.
+    pub async fn check_rules(&self, client: &Client) -> Result<()> {
+        if !self.needs_extended_models() {
+            return Ok(());
+        }
+        check_extended_models(client.policy().await?.rules_version)
+    }
+
+    pub(crate) fn needs_extended_models(&self) -> bool {
+        self.worker_conditions.contains(&EXTENDED_MODELS_QUERY)
     }
 
     /// Admits only workers of rules version 6 or later.
@@ -83,7 +115,7 @@ impl MarketTerms {
 
     /// Whether all machines that these terms admit can answer every request.
     pub(crate) fn has_only_current_workers(&self) -> bool {
-        self.worker_condition == CURRENT_WORKER
+        self.worker_conditions.contains(&CURRENT_WORKER) || self.needs_extended_models()
     }
 
     fn saved_options(&self) -> SavedOptions {
@@ -111,6 +143,24 @@ impl MarketTerms {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_further_condition_on_workers_does_not_replace_an_earlier_one() {
+        let mut terms = MarketTerms::default();
+        terms.require(EXTENDED_MODELS_QUERY);
+        terms.require_current_workers();
+        terms.require(EXTENDED_MODELS_QUERY);
+        let both = r#"(extended_models == "yes") && (disputes == "yes")"#;
+        assert_eq!((terms.query.as_deref(), terms.among_hosts("").as_str()), (Some(both), both));
+    }
+
+    #[test]
+    fn gpus_that_cannot_compute_a_model_are_excluded_only_while_machines_are_rented() {
+        let mut terms = MarketTerms { is_cpu_only: true, ..MarketTerms::default() };
+        assert_eq!(terms.machine_condition(), r#"device == "cpu""#);
+        terms.fall_back(matrixai_client::market::RentalObstacle::Offers);
+        assert_eq!(terms.machine_condition(), "");
+    }
 
     #[test]
     fn a_continued_batch_keeps_the_queries_that_are_not_given_again() {

@@ -295,7 +295,7 @@ impl Routing {
         if let Some((stages, capacities)) =
             replica.slots.iter().map(loaded).collect::<Option<(Vec<_>, Vec<u64>)>>()
         {
-            let limits = (capacities.into_iter().min().unwrap_or(0), self.settings.batch as usize);
+            let limits = (capacities.as_slice(), self.settings.batch as usize);
             replica.pipeline =
                 Some(Pipeline::new(self.model.clone(), stages, limits, replica.next_id));
             (replica.is_unproven, replica.active_at, self.failure) = (true, self.now, None);

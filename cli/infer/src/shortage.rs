@@ -5,7 +5,7 @@ use matrixai_answers::PinnedModel;
 use matrixai_client::{
     Error, Result,
     format::{self, count},
-    market::{EarlierRentals, is_named_by},
+    market::{EarlierRentals, all_of, is_named_by},
 };
 
 /// Returns the refusal of a plan for which `all`, the machines that its terms allow, do not suffice.
@@ -53,6 +53,11 @@ pub(crate) async fn shortage(
             (text, "; --here runs the model on this computer")
         }
     };
+    let text = match unable_machines(buyer, terms).await? {
+        unable if unable.is_empty() => text,
+        unable if free.is_empty() => format!("no available machine can run this model{unable}"),
+        unable => text + &unable,
+    };
     let earlier = earlier.describe().map(|text| format!("; {text}")).unwrap_or_default();
     let unmeasured = match unmeasured {
         0 => String::new(),
@@ -70,6 +75,35 @@ pub(crate) async fn shortage(
         buyer.client.hint_at_in_house(&buyer.signer, &mut refusal).await;
     }
     Ok(refusal)
+}
+
+/// Describes the machines that the user's own conditions allow, but the model's architecture does not. The
+/// text is empty if there are none.
+async fn unable_machines(buyer: &Buyer, terms: &MarketTerms) -> Result<String> {
+    let (needs_extended, needs_cpu) =
+        (terms.needs_extended_models(), !terms.device_condition().is_empty());
+    if !needs_extended && !needs_cpu {
+        return Ok(String::new());
+    }
+    let hosts = terms.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
+    let query = Some(all_of(&[hosts, terms.verifiers.placement().unwrap_or_default()]));
+    let all = buyer.candidates(&MarketTerms { query, is_cpu_only: false, ..terms.clone() }, 0).await?;
+    let is_older = |of: &&Candidate| needs_extended && !of.has_extended_models;
+    let gpus = all.iter().filter(|of| needs_cpu && of.is_gpu && !is_older(of)).count();
+    Ok(of_unable(all.iter().filter(is_older).count(), gpus))
+}
+
+/// Describes the machines that are left out for their older workers, and those that are left out for their GPUs.
+fn of_unable(older: usize, gpus: usize) -> String {
+    let reasons = [
+        (older, "an older worker does not support the model's architecture"),
+        (gpus, "GPUs cannot compute the model's architecture"),
+    ];
+    let sentence = |(number, reason): (usize, &str)| {
+        let machines = count(number as u64, "machine");
+        format!("; {machines} {} left out because {reason}", is_or_are(number))
+    };
+    reasons.into_iter().filter(|(number, _)| *number > 0).map(sentence).collect()
 }
 
 /// Describes the lack of a listing's hosts, of which `free` are too small and `rented` are busy.
@@ -131,6 +165,16 @@ const fn is_or_are(number: usize) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn machines_that_cannot_run_an_architecture_are_counted_by_reason() {
+        assert_eq!(of_unable(0, 0), "");
+        assert_eq!(
+            of_unable(2, 1),
+            "; 2 machines are left out because an older worker does not support the model's \
+             architecture; 1 machine is left out because GPUs cannot compute the model's architecture"
+        );
+    }
 
     #[test]
     fn busy_absent_and_small_hosts_are_told_apart() {

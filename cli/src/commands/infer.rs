@@ -61,7 +61,8 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     let (verdict, on_market) = if args.here {
         let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
         let free = Some(matrixai_telemetry::memory::free_bytes()).filter(|free| *free > 0);
-        let processor = resources::on_device(args.device, |device| {
+        let choice = resources::device_for(source.shape().runs_on_gpu(), args.device);
+        let processor = resources::on_device(choice, |device| {
             load_here(
                 &batch,
                 &source,
@@ -73,6 +74,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         let buyer = market::buyer(context).await?;
         // Collecting answers needs no machine, so it also works when the trusted owners have none left.
         if !only_collects(args) && !batch.missing().is_empty() {
+            terms.check_rules(&buyer.client).await?;
             batch.admit_trust(&buyer, &mut terms).await?;
         }
         if !is_batch_directory(&args.out) && !batch.missing().is_empty() {

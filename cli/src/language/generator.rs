@@ -15,8 +15,9 @@ use matrixai_kernels::Unthrottled;
 use matrixai_protocol::language::{Decoder, SEQUENCE_MAX};
 use matrixai_texts::{
     TemplateSettings,
-    reasoning::{ReasoningPhase, ReasoningSplitter, SplitText},
+    reasoning::{ReasoningPhase, SplitText},
     records::{ChatMessage, SYSTEM, USER},
+    splitter::OutputSplitter,
     stream::TextStream,
     tokenizer::ModelTokenizer,
 };
@@ -116,6 +117,7 @@ impl Generator {
             batch_tokens: resources::BATCH_TOKENS,
             reuses_prefixes: true,
         };
+        let device = resources::device_for(decoder.runs_on_gpu(), device);
         let (engine, adapter) = resources::on_device(device, |device| {
             let (model, adapter) = saved.open_model_on(device)?;
             let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits);
@@ -198,7 +200,8 @@ impl Generator {
         self.check_kv_cache_fits(prompt.ids.len() + tokens_max as usize)?;
         let (mut ids, mut stream) = (prompt.ids.clone(), TextStream::new(&prompt.ids));
         let (mut text, mut reached_eos) = (SplitText::default(), false);
-        let mut splitter = ReasoningSplitter::new(prompt.phase);
+        let format = self.tokenizer.output_format().filter(|_| prompt.is_chat);
+        let mut splitter = OutputSplitter::new(format, prompt.phase);
         let mut emit = |mut new: SplitText| {
             if prompt.is_chat && text.answer.is_empty() {
                 new.answer = new.answer.trim_start_matches(' ').to_owned();
@@ -223,17 +226,15 @@ impl Generator {
                 if !reached_eos {
                     ids.push(id);
                     generated += 1;
-                    let new = stream.push(tokenizer, id).map_err(usage_error)?
-                        + splitter.tag(tokenizer.skipped_text(id));
-                    is_stopped = emit(splitter.push(&new)).is_break();
+                    let new = stream.push(tokenizer, id).map_err(usage_error)?;
+                    is_stopped = emit(splitter.push(tokenizer, id, &new)).is_break();
                 }
                 Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
             // If the generation goes on, the context is full, and its later half is kept.
             start = ids.len().saturating_sub(self.context.div_ceil(2));
         }
-        let mut rest = splitter.push(&stream.finish(&self.tokenizer).map_err(usage_error)?);
-        rest.append(&splitter.finish());
+        let (rest, _) = splitter.finish(&stream.finish(&self.tokenizer).map_err(usage_error)?);
         let _ = emit(rest);
         Ok(Generation { text, ids: ids.split_off(prompt.ids.len()), reached_eos })
     }

@@ -50,6 +50,7 @@ impl RentedModel {
         }
         let source = InferenceSource::open(&options.model, options.revision.as_deref(), &reader)?;
         terms.admit_model(&source);
+        terms.check_rules(&buyer.client).await?;
         let length = market::context_length(source.shape(), options.context)?;
         let context = if options.context.is_some() { length } else { length.min(CONTEXT_DEFAULT) };
         let listed_name = terms

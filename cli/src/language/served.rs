@@ -80,7 +80,7 @@ impl ServedModels {
             served.add_name(name.clone())?;
             let encoder = PretrainedEncoder::open(model, None, &reader)?.ok_or_else(|| {
                 Error::usage(format!(
-                    "--embedding-model: {model} is not a BERT encoder, such as \
+                    "--embedding-model: {model} is not an embedding model or a reranker, such as \
                      sentence-transformers/all-MiniLM-L6-v2"
                 ))
             })?;
@@ -193,7 +193,8 @@ fn load_decoder(args: &ModelOptions, reader: &InputReader) -> Result<(ServedMode
         reuses_prefixes: true,
     };
 
-    let (engine, default_adapter, adapters) = resources::on_device(device_of(args)?, |device| {
+    let choice = resources::device_for(saved.decoder().runs_on_gpu(), device_of(args)?);
+    let (engine, default_adapter, adapters) = resources::on_device(choice, |device| {
         let (mut model, default_adapter) = saved.open_model_on(device)?;
         let mut adapters = Vec::new();
         for (name, directory) in &args.adapters {
@@ -249,7 +250,10 @@ fn cache_limits(
             HumanBytes(bytes_of(required))
         )));
     }
-    let capacity = (budget / bytes_of(PAGE_TOKENS)).saturating_mul(PAGE_TOKENS as u64);
+    // The size of the first page includes the recurrent states, if the model has any.
+    let page_bytes = bytes_of(2 * PAGE_TOKENS) - bytes_of(PAGE_TOKENS);
+    let further_pages = budget.saturating_sub(bytes_of(PAGE_TOKENS)) / page_bytes.max(1);
+    let capacity = further_pages.saturating_add(1).saturating_mul(PAGE_TOKENS as u64);
     Ok((capacity.min(wanted as u64) as usize, budget))
 }
 

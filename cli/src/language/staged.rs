@@ -11,7 +11,7 @@ use super::{
     progress::{StepSource, TrainingProgress},
 };
 use crate::{args::ModelMarketArgs, commands::CliContext, inputs, output, tracking::Tracker};
-use matrixai_answers::training::PASS_BYTES_MAX;
+use matrixai_answers::{frames::FRAME_BYTES_MAX, training::PASS_BYTES_MAX};
 use matrixai_client::{
     Error, Result, format,
     inference::InferenceSource,
@@ -150,7 +150,7 @@ pub(super) async fn run(
     context.print_result(outcome.value, outcome.verdict, || outcome.page)
 }
 
-/// Pins the model, and plans machines whose workers support the training's options.
+/// Pins the model, and plans machines whose workers support it and the training's options.
 async fn plan(
     (buyer, terms): (&Buyer, &mut MarketTerms),
     (prepared, options): (&LanguageJob, &LanguageOptions),
@@ -170,6 +170,7 @@ async fn plan(
     let listing = terms.listing.as_ref().map(|listing| listing.reference());
     let (source, pinned) =
         block_in_place(|| pin((prepared, options), listing.as_deref(), run.language, reader))?;
+    terms.admit_shape(source.shape());
     let pinned = pinned.encrypted(terms.encryption.clone());
     let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
     let passes = PASSES_PER_TOKEN + u64::from(run.language.options.recompute);
@@ -322,15 +323,25 @@ fn pin(
     Ok((source, pinned))
 }
 
-/// Refuses a training whose steps could not be checked, because their evidence is too large.
+/// Refuses a training whose messages are too large, or whose steps could not be checked because their
+/// evidence is.
 fn check_pass_size(run: TrainingRun<'_>, plan: &Plan) -> Result<()> {
     let LanguageSpec { decoder, sequence, watched, .. } = run.language;
-    let width = if plan.placement.is_staged() { decoder.width } else { 0 };
+    let width = if plan.placement.is_staged() { decoder.stream_width() } else { 0 };
     let row_bytes = 4 * u64::from(*sequence) * u64::from(width + 4);
     // A stage receives each micro-batch's input twice, and its gradient once.
     let rows = u64::from((3 * run.spec.batch).max(*watched));
-    let per_layer = run.language.trainable_parameters() / u64::from(decoder.layers);
-    let bytes = rows * row_bytes + 9 * per_layer * plan.placement.stage_layers_max() as u64;
+    // One call to a stage in the middle holds both an input and a gradient.
+    let call_bytes = row_bytes * if plan.placement.stage_count() > 2 { 2 } else { 1 };
+    if call_bytes > FRAME_BYTES_MAX as u64 {
+        return Err(Error::usage(format!(
+            "a stage would receive {} for one example, and the limit is {}: use a smaller --sequence",
+            format::bytes(call_bytes),
+            format::bytes(FRAME_BYTES_MAX as u64)
+        )));
+    }
+    let adapters = plan.placement.stage_layers().map(|of| run.language.adapter_parameters(of));
+    let bytes = rows * row_bytes + 9 * adapters.max().unwrap_or(0);
     if bytes <= PASS_BYTES_MAX as u64 {
         return Ok(());
     }

@@ -95,6 +95,7 @@ async fn prepare(buyer: &Buyer, (arguments, default_trust): Arguments<'_>) -> Re
     let source = source.ok_or_else(|| Error::usage("the batch needs a model and an input"))?;
     terms.admit_requests(&batch);
     terms.admit_model(&source);
+    terms.check_rules(&buyer.client).await?;
     let (model, workload) = (&batch.pinned().model, Workload::of(&batch.missing()));
     terms.fall_back_if_needed(buyer, model, workload).await?;
     if Placement::needs_stages(buyer, &terms, model).await? {

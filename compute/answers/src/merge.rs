@@ -8,9 +8,10 @@ use matrixai_protocol::language::{BaseModel, Decoder, LanguageSpec, Lora};
 /// its change. The base model is read once from its mapped files, whose pages can be reclaimed.
 #[must_use]
 pub fn merge_bytes(decoder: &Decoder) -> u64 {
-    let matrices = decoder.projections().iter().map(|projection| decoder.dims(*projection));
-    let sizes = matrices.map(|(inputs, outputs)| u64::from(inputs) * u64::from(outputs));
-    let largest = sizes.fold(u64::from(decoder.vocabulary) * u64::from(decoder.width), u64::max);
+    let matrices = decoder.layer_shapes(decoder.all_layers()).flat_map(|shape| shape.projections);
+    let sizes = matrices.map(|(_, (inputs, outputs))| u64::from(inputs) * u64::from(outputs));
+    let embedded = decoder.width.max(decoder.layers * decoder.features.extensions.per_layer_width);
+    let largest = sizes.fold(u64::from(decoder.vocabulary) * u64::from(embedded), u64::max);
     4 * (decoder.parameters() + 2 * largest)
 }
 

@@ -1,11 +1,11 @@
 //! A job's model, validated: its shape, its files, and the memory that a range of its layers needs.
 
 use crate::{TEXT_RULES_VERSION, merge::merge_bytes};
-use matrixai_inference::{ARITHMETIC_VERSION, InferenceError, kv_cache_bytes};
+use matrixai_inference::{ARITHMETIC_VERSION, InferenceError, stage_cache_bytes};
 use matrixai_kernels::gpu::exact::DeviceError;
 use matrixai_model::{
     ModelLoadError,
-    encoder::{EncoderConfig, Pooling},
+    encoder::{EncoderConfig, EncoderFeatures, EncoderLayout, Pooling, ScoreActivation},
     pieces::PIECE_BYTES_MAX,
 };
 use matrixai_proto::v1;
@@ -103,7 +103,7 @@ impl PinnedModel {
         let hashes = [sha256(&[&bundle.salt]), sha256(&[&wire.encode_to_vec()])];
         let shape = match (wire.decoder, wire.encoder) {
             (Some(of), None) => ModelShape::Decoder(of.try_into().map_err(ModelError::invalid)?),
-            (None, Some(of)) => ModelShape::Encoder(encoder_config(&of)),
+            (None, Some(of)) => ModelShape::Encoder(encoder_config(&of)?),
             _ => return Err(missing("single architecture")),
         };
         let with_file = |wire: v1::Lora| {
@@ -181,18 +181,12 @@ impl PinnedModel {
     /// Returns the range of all layers.
     #[must_use]
     pub const fn all_layers(&self) -> Range<u32> {
-        match &self.shape {
-            ModelShape::Decoder(decoder) => 0..decoder.layers,
-            ModelShape::Encoder(config) => 0..config.layers,
-        }
+        0..self.shape.layers()
     }
 
     /// Returns the pieces that a range of layers needs.
     pub fn pieces_of(&self, layers: &Range<u32>) -> impl Iterator<Item = &v1::ModelPiece> {
-        let is_needed = move |piece: &&v1::ModelPiece| {
-            piece.layers.is_empty() || piece.layers.iter().any(|layer| layers.contains(layer))
-        };
-        self.pieces.iter().filter(is_needed)
+        self.pieces.iter().filter(move |piece| is_needed_by(piece, layers))
     }
 
     /// Returns the size of the weights of a range of layers, in bytes. A model without pieces is
@@ -209,11 +203,26 @@ impl PinnedModel {
         base.saturating_add(self.adapter.as_ref().map_or(0, |(_, file)| file.bytes))
     }
 
-    /// Returns the size in bytes of the KV cache that a range of layers needs for one full context.
+    /// Returns the size in bytes of the cache that a range of layers needs for one full context, including
+    /// its recurrent states.
     #[must_use]
     pub fn context_bytes(&self, layers: &Range<u32>) -> u64 {
         let ModelShape::Decoder(decoder) = &self.shape else { return 0 };
-        kv_cache_bytes(&Decoder { layers: layers.len() as u32, ..decoder.clone() }, self.context)
+        stage_cache_bytes(decoder, self.existing(layers), self.context)
+    }
+
+    /// Returns the number of pages that each sequence takes in the cache of a range of layers, besides
+    /// those of its tokens. They hold two copies of its recurrent state.
+    #[must_use]
+    pub fn sequence_pages(&self, layers: &Range<u32>) -> u64 {
+        let ModelShape::Decoder(decoder) = &self.shape else { return 0 };
+        2 * u64::from(decoder.cache_size(self.existing(layers)).state_pages)
+    }
+
+    /// Returns the indices of the model's layers in a range, which may come from an untrusted peer.
+    fn existing(&self, layers: &Range<u32>) -> Range<usize> {
+        let end = layers.end.min(self.shape.layers());
+        layers.start.min(end) as usize..end as usize
     }
 
     /// Returns the least memory, in bytes, with which a machine can run a range of layers.
@@ -247,18 +256,62 @@ impl ModelShape {
         }
     }
 
-    /// Returns the number of values in a row of hidden states.
     #[must_use]
-    pub const fn width(&self) -> usize {
+    pub const fn layers(&self) -> u32 {
         match self {
-            Self::Decoder(decoder) => decoder.width as usize,
+            Self::Decoder(decoder) => decoder.layers,
+            Self::Encoder(config) => config.layers,
+        }
+    }
+
+    /// Returns the number of values in a row of hidden states between two stages, or in an embedding.
+    #[must_use]
+    pub fn width(&self) -> usize {
+        match self {
+            Self::Decoder(decoder) => decoder.stream_width() as usize,
             Self::Encoder(config) => config.width as usize,
+        }
+    }
+
+    /// Returns whether only workers with the feature `extended_models` know the architecture.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        match self {
+            Self::Decoder(decoder) => decoder.is_extended(),
+            Self::Encoder(config) => config.is_extended(),
+        }
+    }
+
+    /// Returns whether a machine with a GPU computes the model there, and not on its CPU.
+    #[must_use]
+    pub fn runs_on_gpu(&self) -> bool {
+        match self {
+            Self::Decoder(decoder) => decoder.runs_on_gpu(),
+            Self::Encoder(config) => config.runs_on_gpu(),
         }
     }
 }
 
-const fn encoder_config(wire: &v1::EncoderShape) -> EncoderConfig {
-    EncoderConfig {
+/// Returns whether a range of layers needs a piece. A piece that no layer uses, such as one of a vision
+/// tower, names the layer after the last.
+#[must_use]
+pub fn is_needed_by(piece: &v1::ModelPiece, layers: &Range<u32>) -> bool {
+    piece.layers.is_empty() || piece.layers.iter().any(|layer| layers.contains(layer))
+}
+
+fn encoder_config(wire: &v1::EncoderShape) -> Result<EncoderConfig, ModelError> {
+    let layout = match v1::EncoderLayout::try_from(wire.layout).or(Err(ModelError::OtherVersion))? {
+        v1::EncoderLayout::Bert => EncoderLayout::Bert,
+        v1::EncoderLayout::Roberta => EncoderLayout::Roberta,
+        v1::EncoderLayout::Mpnet => EncoderLayout::Mpnet,
+    };
+    let head = match v1::EncoderHead::try_from(wire.head).or(Err(ModelError::OtherVersion))? {
+        v1::EncoderHead::None => None,
+        v1::EncoderHead::Identity => Some(ScoreActivation::Identity),
+        v1::EncoderHead::Sigmoid => Some(ScoreActivation::Sigmoid),
+    };
+    let (padding_id, relative_buckets) = (wire.padding_id, wire.relative_buckets);
+    Ok(EncoderConfig {
         vocabulary: wire.vocabulary,
         positions: wire.positions,
         token_types: wire.token_types,
@@ -270,10 +323,21 @@ const fn encoder_config(wire: &v1::EncoderShape) -> EncoderConfig {
         sequence_max: wire.sequence_max,
         pooling: if wire.pools_first { Pooling::First } else { Pooling::Mean },
         normalises: wire.normalises,
-    }
+        features: EncoderFeatures { layout, padding_id, relative_buckets, head },
+    })
 }
 
 fn encoder_shape(config: &EncoderConfig) -> v1::EncoderShape {
+    let layout = match config.features.layout {
+        EncoderLayout::Bert => v1::EncoderLayout::Bert,
+        EncoderLayout::Roberta => v1::EncoderLayout::Roberta,
+        EncoderLayout::Mpnet => v1::EncoderLayout::Mpnet,
+    };
+    let head = match config.features.head {
+        None => v1::EncoderHead::None,
+        Some(ScoreActivation::Identity) => v1::EncoderHead::Identity,
+        Some(ScoreActivation::Sigmoid) => v1::EncoderHead::Sigmoid,
+    };
     v1::EncoderShape {
         vocabulary: config.vocabulary,
         positions: config.positions,
@@ -286,5 +350,9 @@ fn encoder_shape(config: &EncoderConfig) -> v1::EncoderShape {
         sequence_max: config.sequence_max,
         pools_first: config.pooling == Pooling::First,
         normalises: config.normalises,
+        layout: layout.into(),
+        padding_id: config.features.padding_id,
+        relative_buckets: config.features.relative_buckets,
+        head: head.into(),
     }
 }

@@ -155,6 +155,8 @@ impl Processor {
             // The merged model is one file, even if its base has several.
             training.iter_mut().flat_map(|spec| &mut spec.base).for_each(|of| of.files.truncate(1));
         }
+        // The CPU gives the same bits for the layers for which GPUs have no kernels.
+        let device = if model.shape.runs_on_gpu() { device } else { &ComputeDevice::Cpu };
         let (mut adapter, mut capacity) = (None, u64::MAX);
         let range = layers.start as usize..layers.end as usize;
         let computation = match (&model.shape, &training) {
@@ -170,9 +172,6 @@ impl Processor {
                 return Err(ModelError::invalid("an encoder has no stages"));
             }
             (ModelShape::Decoder(decoder), _) => {
-                // GPUs have no kernels for experts, and the CPU gives the same bits.
-                let device =
-                    if decoder.features.experts.is_some() { &ComputeDevice::Cpu } else { device };
                 let mut loaded = Model::load_layers(device, decoder, &files.weights, range)?;
                 if let Some(((lora, _), file)) = model.adapter.as_ref().zip(files.adapter.as_ref())
                 {
@@ -203,8 +202,8 @@ impl Processor {
         })
     }
 
-    /// Returns the number of tokens that a stage's sequences may have together. A whole model has
-    /// no such limit, because it preempts sequences itself.
+    /// Returns the size of a stage's cache in tokens, of which each sequence also takes
+    /// [`PinnedModel::sequence_pages`]. A whole model has no such limit, because it preempts sequences itself.
     #[must_use]
     pub const fn capacity(&self) -> u64 {
         self.capacity

@@ -56,8 +56,8 @@ impl Lenders {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InHouseNeeds<'a> {
     pub(crate) memory_bytes: u64,
-    /// Whether the job can run on a GPU.
-    pub(crate) may_use_gpu: bool,
+    /// The description of the job's model, if only CPUs can train it.
+    pub(crate) cpu_only_model: Option<&'a str>,
     /// The queries that a machine must match.
     pub(crate) conditions: &'a [String],
 }
@@ -244,12 +244,13 @@ impl InHouseMachines {
         narrow(&mut left, |machine| measured_speed(machine) > 0, refusal)?;
 
         let refusal = no_machines(format!(
-            "a model of a table trains on a CPU, but of {}, each computes on a GPU",
+            "{} trains on a CPU, but of {}, each computes on a GPU",
+            needs.cpu_only_model.unwrap_or_default(),
             all(&left)
         ));
         let is_gpu =
             |machine: &v1::Machine| machine.features.as_ref().is_some_and(|of| of.models_on_gpu);
-        narrow(&mut left, |machine| needs.may_use_gpu || !is_gpu(machine), refusal)?;
+        narrow(&mut left, |machine| needs.cpu_only_model.is_none() || !is_gpu(machine), refusal)?;
 
         let ram_bytes =
             |machine: &v1::Machine| machine.inventory.as_ref().map_or(0, |of| of.ram_bytes);

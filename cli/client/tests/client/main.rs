@@ -4,6 +4,7 @@
 //! amount. `docs/design/how-to-add.md` says which tests belong here.
 #![allow(clippy::unwrap_used)]
 
+mod architectures;
 mod arrays;
 mod fake;
 mod history;

@@ -176,6 +176,12 @@ pub(super) fn lora(
     saved: Option<&Lora>,
 ) -> Result<Option<Lora>> {
     match (options.method, saved) {
+        (Some(TuningMethod::Full), None) if decoder.is_extended() => {
+            return Err(Error::usage(
+                "only LoRA adapters can be trained for this model's architecture: omit --method \
+                 full, and raise --rank for a larger adapter",
+            ));
+        }
         (Some(TuningMethod::Full), None) => return Ok(None),
         (Some(TuningMethod::Full), Some(_)) => {
             return Err(Error::usage(
@@ -188,7 +194,7 @@ pub(super) fn lora(
     let fresh = || Lora {
         rank: DEFAULT_RANK,
         alpha_e12: e12(DEFAULT_ALPHA),
-        targets: decoder.projections().to_vec(),
+        targets: decoder.projections(),
         start: None,
     };
     let mut lora = saved.cloned().unwrap_or_else(fresh);

@@ -126,7 +126,9 @@ impl LanguageJob {
         });
         let conditions: Vec<String> = requirements.iter().map(Requirement::alone).collect();
         let memory_bytes = spec.language_needs().map_or(0, |needs| needs.memory_bytes);
-        let needs = InHouseNeeds { memory_bytes, may_use_gpu: true, conditions: &conditions };
+        let cpu_only_model =
+            requirements.contains(&Requirement::Cpu).then_some("a model of this architecture");
+        let needs = InHouseNeeds { memory_bytes, cpu_only_model, conditions: &conditions };
         let suitable = own.suitable(terms.client, needs).await?;
         let mut candidates: Vec<Candidate> =
             suitable.iter().filter_map(|of| candidate(of, spec)).collect();

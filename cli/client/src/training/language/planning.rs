@@ -191,9 +191,12 @@ impl LanguageJob {
     /// Refuses options that a cluster with this rules version does not know.
     ///
     /// # Errors
-    /// Fails for int8, recomputation, DPO and GRPO before rules version 6, and for the reward `number`
-    /// and the buyer's own rewards before version 7.
+    /// Fails for int8, recomputation, DPO and GRPO before rules version 6, and for the reward `number`,
+    /// the buyer's own rewards and decoders with extensions before version 7.
     pub fn check_options(&self, rules_version: u32) -> Result<()> {
+        if self.language().decoder.is_extended() {
+            crate::inference::check_extended_models(rules_version)?;
+        }
         if self.language().options.buyer_rewards.is_some()
             && rules_version < BUYER_REWARDS_RULES_VERSION
         {

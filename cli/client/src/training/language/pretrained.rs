@@ -31,8 +31,8 @@ use matrixai_texts::{
     config::ModelConfig,
     gguf::text_files,
     tokenizer::{
-        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE,
-        TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE, add_tool_template, chat_templates,
+        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, PROCESSOR_TEMPLATE, SPECIAL_TOKENS, TEMPLATE,
+        TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE, add_processor_template, add_tool_template, chat_templates,
     },
     unapplied,
 };
@@ -128,6 +128,12 @@ impl Pretrained {
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
+        if chat_templates(&texts)[0].is_none()
+            && let Some(json) = tokenizer_source.text(PROCESSOR_TEMPLATE)?
+        {
+            add_processor_template(&mut texts, &json)
+                .map_err(|error| unusable(tokenizer_source, error))?;
+        }
         if let Some(template) = tokenizer_source.text(TOOL_TEMPLATE)? {
             add_tool_template(&mut texts, &template)
                 .map_err(|error| unusable(tokenizer_source, error))?;
@@ -167,6 +173,7 @@ impl Pretrained {
         let tokenizer = ModelTokenizer::new(&self.texts)
             .map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer
+            .for_decoder(&self.decoder)
             .at_time(self.template_time.unwrap_or_else(|| chrono::Local::now().naive_local())))
     }
 
@@ -383,7 +390,14 @@ fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> R
     let targets = adapter::targets(decoder, &modules);
     let is_adaptable = |all: &Vec<_>| all.iter().all(|target| decoder.is_adaptable(*target));
     if decoder.features.experts.is_some() && !targets.as_ref().is_ok_and(is_adaptable) {
-        let reason = "with a mixture of experts, `target_modules` may name only q_proj, k_proj, v_proj and o_proj";
+        let mut allowed = decoder.projections();
+        allowed.retain(|projection| decoder.is_adaptable(*projection));
+        let mut names = adapter::names(decoder, &allowed);
+        let last = names.pop().unwrap_or_default();
+        let reason = format!(
+            "with a mixture of experts, `target_modules` may name only {} and {last}",
+            names.join(", ")
+        );
         return Err(source.file_error(ADAPTER_CONFIG, reason));
     }
     let targets = targets.map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;

@@ -9,7 +9,10 @@ use crate::{
     training::{RentalOptions, split_speed},
 };
 use matrixai_language::rounds::delta;
-use matrixai_protocol::{spec::TrainingSpec, steps::UNVERIFIED_SEGMENTS_MAX};
+use matrixai_protocol::{
+    spec::{CPU_QUERY, EXTENDED_MODELS_QUERY, TrainingSpec},
+    steps::UNVERIFIED_SEGMENTS_MAX,
+};
 use std::collections::BTreeSet;
 
 const GIB: u64 = 1 << 30;
@@ -44,8 +47,12 @@ pub(super) enum Requirement {
     Version(String),
     /// The worker takes part in refereed disputes. The planner drops this if it cannot be met.
     Disputes,
-    /// The worker trains with the buyer's rewards, which is the only condition on its version then.
+    /// The worker trains with the buyer's rewards. Like the next requirement, this implies `Version`.
     BuyerRewards,
+    /// The worker supports decoders with extensions.
+    ExtendedModels,
+    /// The machine's measured speed is that of its CPU.
+    Cpu,
     /// The worker has the reward `number`. The ledger cannot see a job's rewards, so the order states
     /// this. The order also selects the verifiers, because GRPO is step-synchronous.
     MarkedAnswers,
@@ -74,10 +81,12 @@ impl Requirement {
         all.extend(verifiers.map(|query| Self::Verifier(query.to_owned())));
         all.extend(language.needs_current_workers().then_some(Self::DecoderFeatures));
         all.extend(spec.sync.is_step().then_some(Self::StepSync));
-        all.extend(match needs.has_buyer_rewards {
-            true => Some(Self::BuyerRewards),
-            false => needs.condition().filter(|_| is_current).map(Self::Version),
-        });
+        all.extend(needs.has_extended_model.then_some(Self::ExtendedModels));
+        all.extend(needs.has_buyer_rewards.then_some(Self::BuyerRewards));
+        all.extend(needs.is_cpu_only.then_some(Self::Cpu));
+        if is_current && !needs.has_extended_model && !needs.has_buyer_rewards {
+            all.extend(needs.condition().map(Self::Version));
+        }
         Ok(all)
     }
 
@@ -98,6 +107,8 @@ impl Requirement {
                 | Self::StepSync
                 | Self::DecoderFeatures
                 | Self::BuyerRewards
+                | Self::ExtendedModels
+                | Self::Cpu
                 | Self::Version(_)
                 | Self::Duration(_)
         )
@@ -130,6 +141,8 @@ impl Requirement {
             Self::Disputes => market::PLAYS_DISPUTES.to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
             Self::BuyerRewards => "buyer_rewards == \"yes\"".to_owned(),
+            Self::ExtendedModels => EXTENDED_MODELS_QUERY.to_owned(),
+            Self::Cpu => CPU_QUERY.to_owned(),
             Self::MarkedAnswers => "marked_answers == \"yes\"".to_owned(),
         }
     }
@@ -213,9 +226,13 @@ impl Requirement {
                 "the job rents its machines for {}, which --for changes; {too_few}",
                 duration::format_approx(*seconds)
             ),
-            Self::DecoderFeatures => {
+            Self::DecoderFeatures | Self::ExtendedModels => {
                 format!("the job needs workers of a version that supports this model; {too_few}")
             }
+            Self::Cpu => format!(
+                "GPUs cannot compute this model's architecture, so the job needs machines with \
+                 `{CPU_QUERY}`; {too_few}"
+            ),
             Self::Version(condition) => format!(
                 "older workers support neither --precision int8 nor recomputation, and need more \
                  memory, so the job needs machines with `{condition}`; {too_few}"

@@ -79,7 +79,8 @@ impl TableJob {
     ) -> Result<Vec<OfferedMachine>> {
         let memory_bytes = market::memory_bytes(&convert::spec(&self.spec)?);
         let conditions = std::slice::from_ref(&self.order.query);
-        own.suitable(client, InHouseNeeds { memory_bytes, may_use_gpu: false, conditions }).await
+        let cpu_only_model = Some("a model of a table");
+        own.suitable(client, InHouseNeeds { memory_bytes, cpu_only_model, conditions }).await
     }
 
     pub(super) fn in_house_order(&self) -> v1::OrderTerms {

@@ -48,6 +48,7 @@ pub(crate) fn machine(name: &str, price: &str) -> Machine {
         storage: true,
         marked_answers: true,
         buyer_rewards: true,
+        extended_models: true,
         ..Default::default()
     };
     let speed = v1::Speed { kernel: "fgemm".to_owned(), samples: 5, ..Default::default() };
@@ -216,6 +217,9 @@ impl AttributeSource for Machine {
             TextAttribute::Storage => yes_or_no(features.storage),
             TextAttribute::MarkedAnswers => yes_or_no(features.marked_answers),
             TextAttribute::BuyerRewards => yes_or_no(features.buyer_rewards),
+            TextAttribute::ExtendedModels => yes_or_no(features.extended_models),
+            TextAttribute::Device if features.models_on_gpu => "cuda",
+            TextAttribute::Device => "cpu",
             other => panic!("the fake machines have no attribute `{}`", other.name()),
         };
         (!text.is_empty()).then_some(text.into())
