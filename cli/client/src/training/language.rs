@@ -10,6 +10,7 @@ mod corpus;
 mod estimate;
 mod hyperparameters;
 mod in_house;
+mod int8_gain;
 mod job_file;
 mod loading;
 mod local_output;

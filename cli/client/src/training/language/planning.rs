@@ -46,7 +46,8 @@ const STEP_RULES_VERSION: u32 = 5;
 /// machine with the same CPU model is offered.
 static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
 /// The speed of products in int8 relative to those in f32 on the local CPU.
-static LOCAL_INT8_SPEED_UP: LazyLock<Option<f64>> = LazyLock::new(work::measure_int8_speed_up);
+pub(super) static LOCAL_INT8_SPEED_UP: LazyLock<Option<f64>> =
+    LazyLock::new(work::measure_int8_speed_up);
 
 /// The market as one buyer sees it.
 struct Market<'a> {

@@ -201,6 +201,7 @@ impl LanguageJob {
         summary.extend(summary::option_lines(&language, options));
         summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
         summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
+        summary.extend(super::int8_gain::line(&language));
         summary.extend(notes.iter().map(|note| summary::line("Note", note)));
         let metadata = ModelMetadata::new(
             texts,
