@@ -318,6 +318,12 @@ BENCHMARKS = [
 
     int8_speed("int8-vnni", "with VNNI", vnni=True),
     int8_speed("int8-no-vnni", "without VNNI", vnni=False),
+    Benchmark("lora-tuning", "fine-tuning-in-int8", "python3 bench/peers/lora.py tuning $MATRIXAI $OLD/matrixai", TRAINING, [
+        Figure("short", "Faster precision relative to `68daf1fa`, 256 tokens", lambda o: o.where(sequence=256)["over_older"], digits=2, at_least=1.15),
+        Figure("long", "The same at 2,048 tokens", lambda o: o.where(sequence=2048)["over_older"], digits=2, at_least=1.15),
+        Figure("pytorch_short", "Faster precision relative to PyTorch, 256 tokens", lambda o: o.where(sequence=256)["over_pytorch"], digits=2),
+        Figure("pytorch_long", "The same at 2,048 tokens", lambda o: o.where(sequence=2048)["over_pytorch"], digits=2),
+    ]),
     Benchmark("int8-loss", "fine-tuning-in-int8", f"python3 bench/peers/lora.py loss $MATRIXAI $TEXTS {SMOLLM2}", TRAINING, [
         Figure("ratio", "Validation loss relative to f32, for three seeds", lambda o: span(o.column(r"\S+ \| \d+", 5)), digits=3, at_most=1.01),
     ], reports_misses=True),
@@ -390,6 +396,12 @@ BENCHMARKS = [
         Figure("decode", "Speed of one answer of a 1.1B model", lambda o: gguf(o, "Q4_K_M")["decode"]["ratio"], digits=2, at_least=1.1),
         Figure("prefill", "Speed of that model's prefill in Q8_0", lambda o: prefill_ratio(o, "Q8_0"), digits=2, at_least=1.6),
     ]),
+    Benchmark("encoders", "inference", "python3 bench/peers/encoders.py $MATRIXAI", (*INFERENCE, "compute/model", "cli/texts"), [
+        Figure("embeddings", "Largest difference of embeddings from sentence-transformers", lambda o: span(1e6 * one["gap"] for one in o.objects(kind="embedder")),
+               "× 10⁻⁶", 1, at_most=10),
+        Figure("scores", "The same for a reranker's scores", lambda o: 1e6 * o.where(kind="reranker")["gap"], "× 10⁻⁶", 1, at_most=10),
+        Figure("bits", "Encoders whose bits depend on the threads or the batch", lambda o: o["models_with_other_bits"], at_most=0),
+    ], reports_misses=True),
 
     Benchmark("inference", "inference-on-the-market", "sudo python3 bench/inference.py $MATRIXAI batch latency stages layers", SERVING, [
         Figure("batch", "Share of three workers' summed speed, for 10,000 requests", lambda o: o.where(case="batch")["speed_used"][0], digits=2, at_least=0.9),

@@ -1,4 +1,4 @@
-//! Opens a pretrained BERT embedding model, such as `sentence-transformers/all-MiniLM-L6-v2`.
+//! Opens a pretrained embedding model or reranker, such as `sentence-transformers/all-MiniLM-L6-v2`.
 
 use crate::{
     Error, Result,
@@ -31,7 +31,7 @@ pub struct PretrainedEncoder {
 }
 
 impl PretrainedEncoder {
-    /// Opens a model, or returns `None` if it is not a BERT encoder. The network is not used for a
+    /// Opens a model, or returns `None` if it is not a supported encoder. The network is not used for a
     /// GGUF file, or for a model whose cached config shows that it is not an encoder. The reader's
     /// observer is told about the encoder's settings that are not applied.
     ///

@@ -7,7 +7,7 @@ use matrixai_client::{
 };
 use matrixai_server::{
     batch_lines::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX},
-    offline::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL},
+    offline::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL, RERANK_URL},
 };
 use matrixai_texts::{
     ExamplePosition,
@@ -99,6 +99,12 @@ pub fn read_input(
             (String::new(), rows, report)
         }
     };
+    if url == RERANK_URL && rows.iter().any(|row| matches!(row.prompt, RowPrompt::Chat(_))) {
+        return Err(invalid(
+            "a reranker needs a batch file, with lines such as {\"custom_id\": \"a\", \
+             \"url\": \"/v1/rerank\", \"body\": {\"query\": \"...\", \"documents\": [\"...\"]}}",
+        ));
+    }
     let is_request = |row: &PromptRow| matches!(row.prompt, RowPrompt::Request(_));
     if (!verbatim.is_empty() || rows.iter().any(is_request)) && *options != PromptOptions::default()
     {

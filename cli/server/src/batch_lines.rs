@@ -3,7 +3,7 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::BODY_BYTES_MAX,
-    request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL, ROUTES, route_of},
+    request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL, RERANK_URL, ROUTES, route_of},
 };
 use matrixai_texts::{FrontendVersion, surrogates};
 use serde::{Deserialize, de::IgnoredAny};
@@ -51,6 +51,8 @@ pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
 /// Fails like [`read_lines`].
 pub fn read_lines_at(text: &str, version: FrontendVersion) -> Result<Vec<BatchLine>, String> {
     let is_tolerant = version >= FrontendVersion::V2;
+    // Version 3 has added the last route, and earlier versions must keep their errors.
+    let routes = &ROUTES[..ROUTES.len() - usize::from(version < FrontendVersion::V3)];
     let filled = || (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
     let count = filled().count();
     if !(1..=BATCH_REQUESTS_MAX).contains(&count) {
@@ -67,8 +69,8 @@ pub fn read_lines_at(text: &str, version: FrontendVersion) -> Result<Vec<BatchLi
         let line = if is_tolerant { surrogates::replace_lone(line) } else { Cow::Borrowed(line) };
         let (custom_id, request) = match serde_json::from_str::<LineFields<'_>>(&line) {
             Ok(fields) if is_tolerant => {
-                let (custom_id, request) = read_fields(fields.normalised(), &mut seen);
-                (custom_id, request.and_then(check_route))
+                let (custom_id, request) = read_fields(fields.normalised(routes), &mut seen);
+                (custom_id, request.and_then(|request| check_route(request, routes)))
             }
             Ok(fields) => read_fields(fields, &mut seen),
             Err(error) => {
@@ -84,14 +86,16 @@ pub fn read_lines_at(text: &str, version: FrontendVersion) -> Result<Vec<BatchLi
 impl LineFields<'_> {
     /// Converts the forms of other providers into OpenAI's. Mistral's lines, for example, have no
     /// `url`, so the route follows from the body.
-    fn normalised(self) -> Self {
+    fn normalised(self, routes: &[&str]) -> Self {
         let implied = || {
             let body: BTreeMap<String, IgnoredAny> = serde_json::from_str(self.body?.get()).ok()?;
             [("messages", CHAT_URL), ("prompt", COMPLETION_URL), ("input", EMBEDDING_URL)]
                 .into_iter()
+                .chain([("documents", RERANK_URL)])
                 .find_map(|(field, route)| body.contains_key(field).then_some(route))
         };
         let route = self.url.as_ref().map_or_else(implied, |url| url.as_str().and_then(route_of));
+        let route = route.filter(|route| routes.contains(route));
         let is_post =
             |method: &Value| method.as_str().is_some_and(|of| of.eq_ignore_ascii_case("POST"));
         let as_text =
@@ -105,11 +109,11 @@ impl LineFields<'_> {
     }
 }
 
-fn check_route((url, body): (String, String)) -> ApiResult<(String, String)> {
-    if ROUTES.contains(&url.as_str()) {
+fn check_route((url, body): (String, String), routes: &[&str]) -> ApiResult<(String, String)> {
+    if routes.contains(&url.as_str()) {
         return Ok((url, body));
     }
-    let (url, routes) = (excerpt(url), ROUTES.join(", "));
+    let (url, routes) = (excerpt(url), routes.join(", "));
     let message = format!("`url` is {url}, but a batch supports only these routes: {routes}.");
     Err(ApiError::of_param("invalid_url", "url", message))
 }

@@ -3,7 +3,10 @@
 use crate::{
     error::{ApiError, ApiResult},
     limits::PROMPT_BYTES_PER_TOKEN_MAX,
-    request::embedding::EmbeddingRequest,
+    request::{
+        batch::{EMBEDDING_URL, RERANK_URL},
+        embedding::EmbeddingRequest,
+    },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use matrixai_inference::Encoder;
@@ -20,7 +23,8 @@ const BATCH_TEXTS: usize = 32;
 
 /// The text processing of one encoder.
 pub(crate) struct EncoderFrontend {
-    tokenizer: EncoderTokenizer,
+    pub(crate) tokenizer: EncoderTokenizer,
+    pub(crate) config: EncoderConfig,
     /// The maximum number of tokens of a text.
     pub(crate) context: usize,
     /// The number of dimensions of an embedding in a response.
@@ -38,7 +42,12 @@ pub(crate) struct EmbeddingJob {
 impl EncoderFrontend {
     pub(crate) fn new(tokenizer: EncoderTokenizer, config: &EncoderConfig) -> Self {
         let width = tokenizer.truncated_dimensions().unwrap_or(u32::MAX).min(config.width);
-        Self { tokenizer, context: config.sequence_max as usize, width }
+        Self { tokenizer, config: config.clone(), context: config.sequence_max as usize, width }
+    }
+
+    /// Returns the only route that the model serves.
+    pub(crate) const fn url(&self) -> &'static str {
+        if self.config.features.head.is_some() { RERANK_URL } else { EMBEDDING_URL }
     }
 
     /// Tokenizes the texts of a request, and sets its dimensions. A text that is too long is refused

@@ -11,7 +11,7 @@
 //! 4. `generation::response` writes the chunks of a stream, or the whole response. Those two APIs
 //!    have writers of their own.
 //!
-//! `embedding` does the same for encoders. Only `http` knows actix-web, the clock and the source of
+//! `embedding` and `rerank` do the same for encoders. Only `http` knows actix-web, the clock and the source of
 //! random numbers, so the other modules can answer requests that arrive in any other way.
 //! [`offline`] does so for `matrixai infer`, and `remote` replaces step 3 with rented machines.
 //! [`BatchStore`] holds the files and batches of the API, and `http::batch_runner` passes their
@@ -30,6 +30,7 @@ pub mod offline;
 mod records;
 mod remote;
 mod request;
+mod rerank;
 mod response_store;
 mod settings;
 mod tenant;

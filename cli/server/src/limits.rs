@@ -44,6 +44,7 @@ pub(crate) const RESPONSES_MAX: usize = 10_000;
 pub(crate) const RESPONSES_BYTES_MAX: usize = 256 << 20;
 pub(crate) const RESPONSE_LIFETIME_SECONDS: i64 = 24 * 3600;
 pub(crate) const EMBEDDING_INPUTS_MAX: usize = 2048;
+pub(crate) const RERANK_DOCUMENTS_MAX: usize = 2048;
 /// The number of chunks by which the client of a stream may fall behind before its request is
 /// cancelled.
 pub(crate) const UNREAD_CHUNKS_MAX: usize = 8192;

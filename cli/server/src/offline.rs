@@ -13,8 +13,9 @@ use crate::{
     },
     request::{
         chat::ChatRequest, completion::CompletionRequest, embedding::EmbeddingRequest,
-        fields::Fields,
+        fields::Fields, rerank::RerankRequest,
     },
+    rerank,
 };
 use chrono::NaiveDateTime;
 use matrixai_answers::{ModelShape, text::TextConstraints};
@@ -27,7 +28,7 @@ use matrixai_texts::{
 use serde_json::Value;
 use std::{fmt, sync::Arc};
 
-pub use crate::request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL};
+pub use crate::request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL, RERANK_URL};
 
 /// The text processing of a model whose weights may be elsewhere.
 #[derive(Clone)]
@@ -50,6 +51,7 @@ pub struct PreparedRequest {
 enum Responder {
     Generation(RequestSummary, Vec<ChoiceDecoder>),
     Embedding(EmbeddingRequest),
+    Rerank(RerankRequest),
 }
 
 /// The values of a response that do not follow from its request and its answers.
@@ -90,7 +92,7 @@ impl ModelFrontend {
     ) -> Result<Self, String> {
         let kind = match shape {
             ModelShape::Decoder(decoder) => ModelTokenizer::new(texts).map(|tokenizer| {
-                let tokenizer = tokenizer.at_time(now).at_version(version);
+                let tokenizer = tokenizer.at_time(now).at_version(version).for_decoder(decoder);
                 let frontend = Frontend::new(tokenizer, decoder.vocabulary, context);
                 FrontendKind::Decoder(Arc::new(frontend))
             }),
@@ -112,7 +114,7 @@ impl ModelFrontend {
         match &self.0 {
             FrontendKind::Decoder(frontend) if frontend.tokenizer.has_template() => CHAT_URL,
             FrontendKind::Decoder(_) => COMPLETION_URL,
-            FrontendKind::Encoder(_) => EMBEDDING_URL,
+            FrontendKind::Encoder(frontend) => frontend.url(),
         }
     }
 
@@ -134,6 +136,16 @@ impl ModelFrontend {
             }
             (FrontendKind::Decoder(frontend), COMPLETION_URL) => {
                 frontend.prepare_completion(CompletionRequest::read(fields, default_seed)?, None)?
+            }
+            (FrontendKind::Encoder(frontend), _) if frontend.url() == RERANK_URL => {
+                if url != RERANK_URL {
+                    let message = "This model is a reranker, and answers only requests to /v1/rerank.";
+                    return Err(ApiError::of_param("invalid_url", "url", message));
+                }
+                let request = RerankRequest::read(fields)?;
+                let sequences = rerank::pairs(frontend, &request)?.into_iter().map(embedding::sequence);
+                let responder = Responder::Rerank(request);
+                return Ok(PreparedRequest { sequences: sequences.collect(), responder });
             }
             (FrontendKind::Encoder(frontend), EMBEDDING_URL) => {
                 let mut request = EmbeddingRequest::read(fields)?;
@@ -186,6 +198,12 @@ impl ModelFrontend {
                 let vectors = answers.iter().map(|answer| embedding::vector(answer));
                 let tokens = request.sequences.iter().map(|sequence| sequence.prompt.len()).sum();
                 Ok(embedding::response(embedded, tokens, &vectors.collect::<ApiResult<Vec<_>>>()?))
+            }
+            (_, Responder::Rerank(ranked)) => {
+                let outputs = answers.iter().map(|answer| embedding::vector(answer));
+                let scores = rerank::scores(&outputs.collect::<ApiResult<Vec<_>>>()?)?;
+                let tokens = request.sequences.iter().map(|sequence| sequence.prompt.len()).sum();
+                Ok(rerank::response(ranked, tokens, &scores))
             }
             _ => Err(ApiError::internal("the request was prepared for another model")),
         }

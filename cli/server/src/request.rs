@@ -12,6 +12,7 @@ mod messages;
 pub(crate) mod messages_api;
 mod neutral;
 pub(crate) mod options;
+pub(crate) mod rerank;
 pub(crate) mod responses_api;
 pub(crate) mod responses_tools;
 pub(crate) mod schema;

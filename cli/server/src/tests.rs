@@ -15,6 +15,7 @@ mod reasoning;
 mod refusals;
 mod remote;
 mod rented;
+mod rerank;
 mod responses;
 mod scripted;
 mod special_tokens;

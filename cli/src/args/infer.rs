@@ -10,7 +10,8 @@ pub(super) const MACHINES: &str = "Machines";
 #[derive(Debug, Args)]
 pub(crate) struct InferArgs {
     /// Model that answers: the directory of a model or a LoRA adapter, a GGUF file, a Hugging
-    /// Face model name, or catalog:OWNER/NAME. An embedding model (BERT) gives embeddings.
+    /// Face model name, or catalog:OWNER/NAME. An embedding model gives embeddings, and
+    /// a reranker gives scores.
     #[arg(long, value_name = "MODEL")]
     pub(crate) model: Option<String>,
     /// Branch, tag or commit of the Hugging Face model [default: main].

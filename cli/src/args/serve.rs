@@ -14,7 +14,8 @@ const LIMITS: &str = "Limits";
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) served: ServedModelArgs,
-    /// Also serve this embedding model: a directory or a Hugging Face model name. Needs --here.
+    /// Also serve this embedding model or reranker: a directory or a Hugging Face model name. Needs
+    /// --here.
     #[arg(long, value_name = "MODEL", requires = "here", help_heading = MODELS)]
     pub(crate) embedding_model: Option<String>,
     /// Listen address, as host:port. Port 0 picks a free port. An address other than loopback
@@ -57,7 +58,7 @@ pub(crate) struct ServedModelArgs {
     #[arg(long, help_heading = MACHINES)]
     pub(crate) here: bool,
     /// Model to serve: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face
-    /// model name. An embedding model (BERT) serves embeddings only.
+    /// model name. An embedding model serves only embeddings, and a reranker only reranking.
     #[arg(long, value_name = "MODEL", help_heading = MODELS)]
     pub(crate) model: String,
     /// Branch, tag or commit of the Hugging Face model [default: main].

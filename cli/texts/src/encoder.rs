@@ -1,15 +1,17 @@
-//! The config files and the tokenizer of a BERT embedding model, as `transformers` and
-//! `sentence-transformers` save them. Absent entries take those libraries' defaults.
+//! The config files and the tokenizer of an embedding model or a cross-encoder, as `transformers`
+//! and `sentence-transformers` save them. Absent entries take those libraries' defaults.
 
 use crate::{
     entries::{Entries, object, unsupported},
     error::{Result, TextError, quoted},
     tokenizer::{CONFIG, ModelTextFiles, TOKENIZER_CONFIG, failed, parse_tokenizer},
 };
-use matrixai_model::encoder::{EncoderConfig, Pooling};
+use matrixai_model::encoder::{
+    EncoderConfig, EncoderFeatures, EncoderLayout, Pooling, RELATIVE_BUCKETS, ScoreActivation,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokenizers::Tokenizer;
+use tokenizers::{Encoding, PostProcessor as _, Tokenizer, TruncationDirection};
 
 /// The list of the modules that `sentence-transformers` applies in sequence.
 pub const MODULES: &str = "modules.json";
@@ -17,13 +19,30 @@ pub const SENTENCE_CONFIG: &str = "sentence_bert_config.json";
 /// The settings of `SentenceTransformer.encode`, such as its default prompt.
 pub const ENCODE_CONFIG: &str = "config_sentence_transformers.json";
 
-/// The tokenizer of an embedding model.
+/// The supported values of `model_type`, each with its differences from BERT.
+const ENCODER_TYPES: [(&str, EncoderFeatures); 4] = [
+    ("bert", EncoderFeatures::BERT),
+    ("mpnet", EncoderFeatures::MPNET),
+    ("roberta", EncoderFeatures::ROBERTA),
+    ("xlm-roberta", EncoderFeatures::ROBERTA),
+];
+
+/// The tokenizer of an embedding model or a cross-encoder.
 #[derive(Debug)]
 pub struct EncoderTokenizer {
     tokenizer: Tokenizer,
     /// Whether `sentence-transformers` converts a text to lower case before tokenizing it.
     lowercases: bool,
     settings: EncodeSettings,
+}
+
+/// A cross-encoder's query, which is tokenized once for all its documents.
+#[derive(Debug)]
+pub struct EncodedQuery {
+    /// The leading tokens, as many as a pair can hold.
+    tokens: Encoding,
+    /// The number of tokens before truncation.
+    length: usize,
 }
 
 /// The entries of [`ENCODE_CONFIG`] that change an embedding.
@@ -41,10 +60,10 @@ struct SentenceModule {
     r#type: String,
 }
 
-/// Whether a `config.json` describes a BERT encoder.
+/// Whether a `config.json` describes an encoder of a supported type.
 #[must_use]
 pub fn is_encoder(config: &str) -> bool {
-    object(config).is_ok_and(|entries| entries.get("model_type") == Some(&json!("bert")))
+    Entries::parse(config).and_then(|mut entries| model_type(&mut entries)).is_ok()
 }
 
 /// Returns the path of the pooling module's config, if `files` has a list of modules.
@@ -52,10 +71,13 @@ pub fn is_encoder(config: &str) -> bool {
 /// # Errors
 /// Fails if that list is damaged or has an unsupported module.
 pub fn pooling_file(files: &ModelTextFiles) -> Result<Option<String>> {
+    if is_cross_encoder(files) {
+        return Ok(None);
+    }
     Ok(modules(files)?.map(|(pooling, _)| pooling))
 }
 
-/// Adds the text of [`ENCODE_CONFIG`] to a model's files if it changes the embeddings. Most models
+/// Adds the text of [`ENCODE_CONFIG`] to a model's files if it changes the output. Most models
 /// have only library versions in that file, which must not change their fingerprints.
 ///
 /// # Errors
@@ -64,7 +86,9 @@ pub fn add_encode_config(files: &mut ModelTextFiles, json: String) -> Result<()>
     // Without a list of modules, `sentence-transformers` does not read the file either.
     if files.contains_key(MODULES) {
         files.insert(ENCODE_CONFIG.to_owned(), json);
-        if read(files, ENCODE_CONFIG, encode_settings)? == EncodeSettings::default() {
+        if read(files, ENCODE_CONFIG, encode_settings)? == EncodeSettings::default()
+            && !is_cross_encoder(files)
+        {
             files.remove(ENCODE_CONFIG);
         }
     }
@@ -72,22 +96,27 @@ pub fn add_encode_config(files: &mut ModelTextFiles, json: String) -> Result<()>
 }
 
 /// Reads an encoder's config from `config.json`, `tokenizer_config.json`, [`MODULES`],
-/// [`SENTENCE_CONFIG`] and the [`pooling_file`]. A plain BERT model gets mean pooling.
+/// [`SENTENCE_CONFIG`] and the [`pooling_file`]. A plain encoder gets mean pooling, and a
+/// sequence classifier without a pooling module is a cross-encoder.
 ///
 /// # Errors
 /// Names the file and the entry that is missing, out of range or unsupported.
 pub fn encoder_config(files: &ModelTextFiles) -> Result<EncoderConfig> {
-    let mut config = read(files, CONFIG, bert)?;
+    let (mut config, is_scored) = (read(files, CONFIG, dimensions)?, is_cross_encoder(files));
     let stated = read(files, SENTENCE_CONFIG, |entries| {
-        entries.require_one_of("transformer_task", &[json!("feature-extraction")])?;
+        let task = if is_scored { "sequence-classification" } else { "feature-extraction" };
+        entries.require_one_of("transformer_task", &[json!(task)])?;
         entries.integer("max_seq_length")
     })?;
     // A tokenizer without a limit has a `model_max_length` of 10³⁰, which is not an integer here.
     let of_tokenizer =
         read(files, TOKENIZER_CONFIG, |entries| Ok(entries.integer("model_max_length").ok()))?;
     config.sequence_max =
-        stated.or(of_tokenizer.flatten()).unwrap_or(u32::MAX).min(config.positions);
-    if let Some((name, normalises)) = modules(files)? {
+        stated.or(of_tokenizer.flatten()).unwrap_or(u32::MAX).min(config.usable_positions());
+    if is_scored {
+        read(files, CONFIG, require_one_label)?;
+        config.features.head = Some(score_activation(files)?);
+    } else if let Some((name, normalises)) = modules(files)? {
         if !files.contains_key(&name) {
             return Err(TextError::new(format!("{}: the file is missing", quoted(&name))));
         }
@@ -134,13 +163,79 @@ impl EncoderTokenizer {
     /// Fails if the tokenizer fails on the text.
     pub fn encode(&self, text: &str) -> Result<Vec<u32>> {
         let text = format!("{}{text}", self.settings.prompt);
-        let text = if self.lowercases { text.to_lowercase() } else { text };
-        Ok(self.tokenizer.encode_fast(text, true).map_err(failed)?.get_ids().to_vec())
+        Ok(self.tokenize(&text, true)?.get_ids().to_vec())
+    }
+
+    /// Tokenizes a cross-encoder's query after the model's default prompt.
+    ///
+    /// # Errors
+    /// Fails if the tokenizer fails on the text.
+    pub fn encode_query(&self, config: &EncoderConfig, query: &str) -> Result<EncodedQuery> {
+        let tokens = self.tokenize(&format!("{}{query}", self.settings.prompt), false)?;
+        let length = tokens.len();
+        Ok(EncodedQuery { tokens: truncated(tokens, config.sequence_max as usize), length })
+    }
+
+    /// Returns a cross-encoder's [input](EncoderConfig::input_ids) for a query and a document. A
+    /// pair that is too long is truncated with the strategy `longest_first` of `transformers`.
+    ///
+    /// # Errors
+    /// Fails if the tokenizer fails on the document, or returns a token that the model lacks.
+    pub fn encode_pair(
+        &self,
+        config: &EncoderConfig,
+        query: &EncodedQuery,
+        document: &str,
+    ) -> Result<Vec<u32>> {
+        let document = self.tokenize(document, false)?;
+        let special = self.tokenizer.get_post_processor().map_or(0, |of| of.added_tokens(true));
+        let budget = (config.sequence_max as usize).saturating_sub(special);
+        // The shorter text keeps up to half of the budget, and the longer one gets the rest.
+        let shorter = query.length.min(document.len()).min(budget / 2);
+        let (of_query, of_document) = if query.length <= document.len() {
+            (shorter, budget - shorter)
+        } else {
+            (budget - shorter, shorter)
+        };
+        let (query, document) =
+            (truncated(query.tokens.clone(), of_query), truncated(document, of_document));
+        let pair = self.tokenizer.post_process(query, Some(document), true).map_err(failed)?;
+        // In `transformers`, only BERT's tokenizer passes token types to the model.
+        let has_types = config.features.layout == EncoderLayout::Bert && config.token_types > 1;
+        let typed = |(id, token_type): (&u32, &u32)| {
+            let token_type = if has_types { *token_type } else { 0 };
+            if *id >= config.vocabulary || token_type >= config.token_types.max(1) {
+                return Err(TextError::new(format!(
+                    "the tokenizer returned the token {id} of type {token_type}, for which the \
+                     model has no embedding"
+                )));
+            }
+            Ok(token_type * config.vocabulary + id)
+        };
+        pair.get_ids().iter().zip(pair.get_type_ids()).map(typed).collect()
+    }
+
+    fn tokenize(&self, text: &str, adds_special_tokens: bool) -> Result<Encoding> {
+        let lower_case = self.lowercases.then(|| text.to_lowercase());
+        let text = lower_case.as_deref().unwrap_or(text);
+        self.tokenizer.encode_fast(text, adds_special_tokens).map_err(failed)
     }
 }
 
+fn truncated(mut tokens: Encoding, length: usize) -> Encoding {
+    // The library keeps the removed tokens in parts of `length` tokens, and would combine each part
+    // of one text with each part of the other.
+    tokens.truncate(length, 0, TruncationDirection::Right);
+    tokens.take_overflowing();
+    tokens
+}
+
 /// Reads a JSON file, which counts as empty if it is absent, and names it in any error.
-fn read<T>(files: &ModelTextFiles, name: &str, parse: fn(&mut Entries) -> Result<T>) -> Result<T> {
+fn read<T>(
+    files: &ModelTextFiles,
+    name: &str,
+    parse: impl FnOnce(&mut Entries) -> Result<T>,
+) -> Result<T> {
     Entries::parse(files.get(name).map_or("{}", String::as_str))
         .and_then(|mut entries| parse(&mut entries))
         .map_err(|error| TextError::new(format!("{}: {error}", quoted(name))))
@@ -168,8 +263,25 @@ fn encode_settings(entries: &mut Entries) -> Result<EncodeSettings> {
     Ok(EncodeSettings { prompt: prompt.unwrap_or_default(), dimensions })
 }
 
-fn bert(entries: &mut Entries) -> Result<EncoderConfig> {
-    entries.require_one_of("model_type", &[json!("bert")])?;
+fn model_type(entries: &mut Entries) -> Result<EncoderFeatures> {
+    let name = entries.take("model_type").unwrap_or_default();
+    let known = ENCODER_TYPES.iter().find(|(known, _)| name == *known);
+    known.map(|(_, features)| *features).ok_or_else(|| unsupported("model_type", &name))
+}
+
+fn dimensions(entries: &mut Entries) -> Result<EncoderConfig> {
+    let mut features = model_type(entries)?;
+    let token_types = match features.layout {
+        EncoderLayout::Mpnet => 0,
+        _ => entries.integer("type_vocab_size")?.unwrap_or(2),
+    };
+    // MPNet's positions always begin after the id 1, whatever its `pad_token_id` is.
+    if features.layout == EncoderLayout::Roberta {
+        features.padding_id = entries.integer("pad_token_id")?.or(features.padding_id);
+    }
+    if features.relative_buckets > 0 {
+        entries.require_one_of("relative_attention_num_buckets", &[json!(RELATIVE_BUCKETS)])?;
+    }
     entries.require_one_of("hidden_act", &[json!("gelu")])?;
     entries.require_one_of("position_embedding_type", &[json!("absolute")])?;
     entries.require_one_of("is_decoder", &[json!(false)])?;
@@ -180,7 +292,7 @@ fn bert(entries: &mut Entries) -> Result<EncoderConfig> {
     Ok(EncoderConfig {
         vocabulary: entries.required_integer("vocab_size")?,
         positions,
-        token_types: entries.integer("type_vocab_size")?.unwrap_or(2),
+        token_types,
         width: entries.required_integer("hidden_size")?,
         layers: entries.required_integer("num_hidden_layers")?,
         heads: entries.required_integer("num_attention_heads")?,
@@ -189,6 +301,55 @@ fn bert(entries: &mut Entries) -> Result<EncoderConfig> {
         sequence_max: positions,
         pooling: Pooling::Mean,
         normalises: false,
+        features,
+    })
+}
+
+/// Returns whether the model is a sequence classifier to which no other module is added. An
+/// embedding model that was derived from a classifier may still name that architecture.
+fn is_cross_encoder(files: &ModelTextFiles) -> bool {
+    let config = files.get(CONFIG).and_then(|json| object(json).ok()).unwrap_or_default();
+    let architecture = config.get("architectures").and_then(|names| names[0].as_str());
+    let is_only_transformer = |json: &String| {
+        serde_json::from_str::<[SentenceModule; 1]>(json)
+            .is_ok_and(|[module]| module.r#type.ends_with(".Transformer"))
+    };
+    architecture.is_some_and(|name| name.ends_with("ForSequenceClassification"))
+        && files.get(MODULES).is_none_or(is_only_transformer)
+}
+
+fn require_one_label(entries: &mut Entries) -> Result<()> {
+    let named = Some(entries.group("id2label")?.len()).filter(|labels| *labels > 0);
+    match entries.integer("num_labels")?.map(|labels| labels as usize).or(named).unwrap_or(2) {
+        1 => Ok(()),
+        labels => Err(TextError::new(format!(
+            "the model is a classifier with {labels} labels, but only cross-encoders with one label \
+             are supported, such as cross-encoder/ms-marco-MiniLM-L6-v2"
+        ))),
+    }
+}
+
+/// Reads a cross-encoder's activation function. Versions of `sentence-transformers` have saved it in
+/// three places, of which the newest takes precedence.
+fn score_activation(files: &ModelTextFiles) -> Result<ScoreActivation> {
+    let parse = |entries: &mut Entries, name: &str| match entries.text(name)? {
+        None => Ok(None),
+        Some(path) => match path.strip_prefix("torch.").and_then(|of| of.rsplit('.').next()) {
+            Some("Identity") => Ok(Some(ScoreActivation::Identity)),
+            Some("Sigmoid") => Ok(Some(ScoreActivation::Sigmoid)),
+            _ => Err(unsupported(name, &json!(path))),
+        },
+    };
+    if let Some(newest) = read(files, ENCODE_CONFIG, |entries| parse(entries, "activation_fn"))? {
+        return Ok(newest);
+    }
+    read(files, CONFIG, |entries| {
+        let mut group = Entries::from(entries.group("sentence_transformers")?);
+        let stated = match parse(&mut group, "activation_fn")? {
+            None => parse(entries, "sbert_ce_default_activation_function")?,
+            stated => stated,
+        };
+        Ok(stated.unwrap_or(ScoreActivation::Sigmoid))
     })
 }
 

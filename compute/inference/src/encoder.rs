@@ -1,22 +1,27 @@
-//! The BERT encoder (Devlin et al., arXiv 1810.04805), which turns texts into embeddings.
+//! The BERT encoder (Devlin et al., arXiv 1810.04805), and the families with its layers. An
+//! embedding model turns a text into an embedding, and a cross-encoder turns a pair of texts into a
+//! score, which is treated as an embedding with one value.
+//!
 //! A text's embedding does not depend on the other texts of its batch.
 
 use crate::{
-    backend::{Backend, EmbeddingWeights, LinearWeights, NormWeights, SequenceChunk},
+    backend::{Backend, EmbeddingWeights, LinearWeights, NormWeights, SequenceChunk, StateAccess},
     cpu::CpuBackend,
+    cpu_bidirectional::BidirectionalAttention,
     cuda::CudaBackend,
+    encoder_host::{HostEmbedding, ScoreHead, distinct_word_ids},
     error::{InferenceError, check_input},
     layers::widened,
     sequence::hash_floats,
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{Activation, InstructionSet, Matrix, PoolScope},
+    exact::{Activation, Floats, InstructionSet, Matrix, MatrixMut, PoolScope},
     gpu::exact::{ComputeDevice, DeviceError},
 };
 use matrixai_model::{
     ModelLoadError, WeightFile,
-    encoder::{EncoderConfig, Pooling},
+    encoder::{EncoderConfig, Pooling, RELATIVE_BIAS},
     plan::fraction,
     weights::{self, StoredTensor},
 };
@@ -27,16 +32,15 @@ use std::collections::BTreeMap;
 const BATCH_TOKENS: usize = 1024;
 /// The smallest divisor of L2 normalisation, as in PyTorch's `normalize`.
 const LENGTH_MIN: f32 = 1e-12;
-/// The prefixes of the tensors that only pre-training and classification use.
-const UNUSED: [&str; 2] = ["pooler.", "cls."];
 /// The maximum length of a tensor's name or shape that an error quotes.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// A BERT encoder. On the CPU, its matrices stay in their files.
+/// An encoder. On the CPU, its matrices stay in their files.
 #[derive(Debug)]
 pub struct Encoder {
     config: EncoderConfig,
     network: DeviceEncoder,
+    head: Option<Box<ScoreHead>>,
 }
 
 #[derive(Debug)]
@@ -48,15 +52,25 @@ enum DeviceEncoder {
 #[derive(Debug)]
 struct EncoderNetwork<B: Backend> {
     /// The embedding and its norm, unless the network continues from given hidden states.
-    embedding: Option<(EmbeddingWeights<B>, NormWeights<B>)>,
+    embedding: Option<(EncoderEmbedding<B>, NormWeights<B>)>,
     /// The attention and feed-forward sublayers, alternately.
     sublayers: Vec<EncoderSublayer<B>>,
     /// The number of attention heads, and the factor of their scores.
     heads: (usize, f32),
+    /// The relative attention bias of each bucket and head, and the buffers of its attention.
+    relative_bias: Option<(Vec<f32>, BidirectionalAttention)>,
     backend: B,
+    /// The output of an operation that has run on the host.
+    host_rows: Floats,
     /// The hidden states, the input projections' output, the input of the output projection, and the
     /// sum that enters a norm.
     buffers: [B::Buffer; 4],
+}
+
+#[derive(Debug)]
+enum EncoderEmbedding<B: Backend> {
+    Device(Box<EmbeddingWeights<B>>),
+    Host(Box<HostEmbedding>),
 }
 
 /// A sublayer, whose norm follows the residual connection.
@@ -68,7 +82,7 @@ struct EncoderSublayer<B: Backend> {
     is_attention: bool,
 }
 
-/// The tensors of the files that have not been used yet, by their names in `BertModel`.
+/// The tensors of the files that have not been used yet, by their names without a prefix.
 struct NamedTensors<'a, B> {
     backend: &'a mut B,
     tensors: BTreeMap<String, StoredTensor>,
@@ -77,8 +91,8 @@ struct NamedTensors<'a, B> {
 }
 
 impl Encoder {
-    /// Loads an encoder whose tensors have the names of `BertModel` in `transformers`, with or
-    /// without the prefix `bert.`. The pooler and the pre-training heads are ignored.
+    /// Loads an encoder whose tensors have the names of `transformers`, with or without a prefix
+    /// such as `bert.`. The pre-training heads are ignored, and so is an embedding model's pooler.
     ///
     /// # Errors
     /// Fails if the configuration is invalid, or the files do not hold exactly its tensors.
@@ -86,7 +100,8 @@ impl Encoder {
         Self::on_device(&ComputeDevice::Cpu, config, files)
     }
 
-    /// Works like [`Encoder::load`], for any device.
+    /// Works like [`Encoder::load`], for any device. A model for which GPUs lack a kernel runs on the
+    /// CPU, which gives the same bits.
     ///
     /// # Errors
     /// Also fails if the device fails or has too little memory.
@@ -96,15 +111,17 @@ impl Encoder {
         files: &[WeightFile],
     ) -> Result<Self, ModelLoadError> {
         config.validate()?;
-        let network = match device.gpu() {
-            None => DeviceEncoder::Cpu(
-                EncoderNetwork::load(CpuBackend::default(), config, files)?.into(),
-            ),
-            Some(gpu) => DeviceEncoder::Cuda(
-                EncoderNetwork::load(CudaBackend::new(gpu), config, files)?.into(),
-            ),
+        let (network, head) = match device.gpu().filter(|_| config.runs_on_gpu()) {
+            None => {
+                let (network, head) = EncoderNetwork::load(CpuBackend::default(), config, files)?;
+                (DeviceEncoder::Cpu(network.into()), head)
+            }
+            Some(gpu) => {
+                let (network, head) = EncoderNetwork::load(CudaBackend::new(gpu), config, files)?;
+                (DeviceEncoder::Cuda(network.into()), head)
+            }
         };
-        let encoder = Self { config: config.clone(), network };
+        let encoder = Self { config: config.clone(), network, head: head.map(Box::new) };
         encoder.confirm()?;
         Ok(encoder)
     }
@@ -125,7 +142,8 @@ impl Encoder {
         &self.config
     }
 
-    /// Returns the embedding of each text. The texts already include their special tokens.
+    /// Returns the embedding of each text. The texts already include their special tokens, and
+    /// those of a cross-encoder also [their token types](EncoderConfig::input_ids).
     ///
     /// # Errors
     /// Refuses all texts if one is empty, is longer than `sequence_max` or has an unknown token.
@@ -144,7 +162,7 @@ impl Encoder {
     /// # Errors
     /// Refuses a text that is empty, is longer than `sequence_max` or has an unknown token.
     pub fn check(&self, text: &[u32]) -> Result<(), InferenceError> {
-        check_input(text, self.config.sequence_max as usize, self.config.vocabulary)
+        check_input(text, self.config.sequence_max as usize, self.config.input_ids())
     }
 
     /// Works like [`Encoder::embed`], and also returns the hash of each text's last row before the
@@ -178,8 +196,11 @@ impl Encoder {
                 top += text.len();
                 let mut witness = Sha256::new();
                 hash_floats(&mut witness, sums.row(top - 1));
-                embeddings
-                    .push((pool(&self.config, scope.instructions(), rows)?, witness.finish()));
+                let embedding = match &self.head {
+                    Some(head) => vec![head.score(scope.instructions(), rows.row(0))?],
+                    None => pool(&self.config, scope.instructions(), rows)?,
+                };
+                embeddings.push((embedding, witness.finish()));
             }
         }
         Ok(embeddings)
@@ -208,9 +229,25 @@ pub fn pool(
     if is_finite { Ok(embedding) } else { Err(InferenceError::NotFinite) }
 }
 
+/// Returns a cross-encoder's score, given the last hidden states of a pair.
+///
+/// # Errors
+/// Fails if `tensors` lacks one of the head's tensors, or the logit is not finite.
+pub fn encoder_score(
+    simd: InstructionSet,
+    (config, tensors): (&EncoderConfig, Vec<StoredTensor>),
+    hidden: Matrix<'_>,
+) -> Result<f32, InferenceError> {
+    let mut backend = CpuBackend::default();
+    let named = NamedTensors::new(&mut backend, config, tensors);
+    let head = named.and_then(|mut named| named.head(config)).ok().flatten();
+    head.ok_or(InferenceError::UnexpectedInput)?.score(simd, hidden.row(0))
+}
+
 /// Runs one part of an encoder on a text: the embedding for part 0, and otherwise the layer before
 /// that number, on the hidden states `input`. Returns the hidden states after the part, and the last
-/// row before its last norm.
+/// row before its last norm. The word embeddings of an extended encoder must have only the rows of
+/// the text's [`distinct_word_ids`], because a multilingual table is too large to be evidence.
 ///
 /// # Errors
 /// Fails if `tensors` lacks one of the part's tensors, or the throttle cancels the computation.
@@ -222,11 +259,17 @@ pub fn encoder_part(
 ) -> Result<[Vec<f32>; 2], InferenceError> {
     let (mut backend, unusable) = (CpuBackend::default(), |_| InferenceError::UnexpectedInput);
     let mut named = NamedTensors::new(&mut backend, config, tensors).map_err(unusable)?;
-    let (embedding, sublayers) = match part.checked_sub(1) {
-        None => (Some(named.embedding(config).map_err(unusable)?), Vec::new()),
-        Some(layer) => (None, named.layer(config, layer).map_err(unusable)?.into()),
+    let (embedding, layers) = match part.checked_sub(1) {
+        None => {
+            let word_ids = config.is_extended().then(|| distinct_word_ids(config, text));
+            (Some(named.embedding(config, word_ids).map_err(unusable)?), (Vec::new(), None))
+        }
+        Some(layer) => {
+            let sublayers = named.layer(config, layer).map_err(unusable)?;
+            (None, (Vec::from(sublayers), named.relative_bias(config).map_err(unusable)?))
+        }
     };
-    let mut network = EncoderNetwork::assemble(backend, config, embedding, sublayers);
+    let mut network = EncoderNetwork::assemble(backend, config, embedding, layers);
     network.backend.write(input, config.width as usize, &mut network.buffers[0]);
     let [hidden, sums] = network.forward(scope, &[text.to_vec()])?;
     Ok([hidden.to_vec(), sums[sums.len() - config.width as usize..].to_vec()])
@@ -237,30 +280,33 @@ impl<B: Backend> EncoderNetwork<B> {
         mut backend: B,
         config: &EncoderConfig,
         files: &[WeightFile],
-    ) -> Result<Self, ModelLoadError> {
+    ) -> Result<(Self, Option<ScoreHead>), ModelLoadError> {
         let mut tensors = Vec::new();
         for file in files {
             tensors.extend(weights::tensors(file)?);
         }
         let mut named = NamedTensors::new(&mut backend, config, tensors)?;
-        let (embedding, mut sublayers) = (named.embedding(config)?, Vec::new());
+        let (embedding, mut sublayers) = (named.embedding(config, None)?, Vec::new());
         for layer in 0..config.layers {
             sublayers.extend(named.layer(config, layer)?);
         }
+        let (bias, head) = (named.relative_bias(config)?, named.head(config)?);
         if let Some(extra) = named.tensors.values().next() {
             return Err(ModelLoadError::Unknown(quoted(&extra.name)));
         }
-        Ok(Self::assemble(backend, config, Some(embedding), sublayers))
+        Ok((Self::assemble(backend, config, Some(embedding), (sublayers, bias)), head))
     }
 
     fn assemble(
         backend: B,
         config: &EncoderConfig,
-        embedding: Option<(EmbeddingWeights<B>, NormWeights<B>)>,
-        sublayers: Vec<EncoderSublayer<B>>,
+        embedding: Option<(EncoderEmbedding<B>, NormWeights<B>)>,
+        (sublayers, relative_bias): (Vec<EncoderSublayer<B>>, Option<Vec<f32>>),
     ) -> Self {
         let heads = (config.heads as usize, 1.0 / ((config.width / config.heads) as f32).sqrt());
-        Self { embedding, sublayers, heads, backend, buffers: Default::default() }
+        let relative_bias = relative_bias.map(|bias| (bias, BidirectionalAttention::default()));
+        let (host_rows, buffers) = Default::default();
+        Self { embedding, sublayers, heads, relative_bias, backend, host_rows, buffers }
     }
 
     /// Returns the last hidden states of the texts' tokens, and the same before the final norm.
@@ -269,26 +315,42 @@ impl<B: Backend> EncoderNetwork<B> {
         scope: &mut PoolScope<'_>,
         texts: &[Vec<u32>],
     ) -> Result<[&[f32]; 2], Stopped> {
-        let Self { backend, buffers: [hidden, projected, mixed, sum], .. } = self;
+        let Self { backend, host_rows, buffers: [hidden, projected, mixed, sum], .. } = self;
         let chunks = texts.iter().map(|tokens| SequenceChunk {
             tokens,
             position: 0,
             pages: &[],
             adapter: None,
             outputs: 0,
+            state: StateAccess::default(),
         });
         let batch: Vec<_> = chunks.collect();
+        let rows: usize = texts.iter().map(Vec::len).sum();
         backend.begin_batch(&batch);
         if let Some((embedding, norm)) = &self.embedding {
-            backend.embed(embedding, &batch, sum);
+            match embedding {
+                EncoderEmbedding::Device(tables) => backend.embed(tables, &batch, sum),
+                EncoderEmbedding::Host(tables) => {
+                    tables.look_up(scope.instructions(), texts, host_rows);
+                    backend.write(host_rows, host_rows.len() / rows, sum);
+                }
+            }
             backend.norm(scope, norm, sum, hidden)?;
         }
         for sublayer in &self.sublayers {
             backend.linear(scope, &sublayer.input, hidden, projected)?;
-            if sublayer.is_attention {
-                backend.attend_bidirectionally(scope, self.heads, &batch, projected, mixed)?;
-            } else {
+            if !sublayer.is_attention {
                 backend.activate(scope, Activation::GeluErf, projected, mixed)?;
+            } else if let Some((bias, attention)) = &self.relative_bias {
+                let [qkv] = backend.read([&*projected])?;
+                let width = qkv.len() / rows / 3;
+                let qkv = Matrix::new(qkv, 3 * width);
+                let out = MatrixMut::new(host_rows.fit(rows * width), width);
+                let heads = (self.heads, Some(bias.as_slice()));
+                attention.attend_with_bias(scope, &batch, heads, qkv, out)?;
+                backend.write(host_rows, width, mixed);
+            } else {
+                backend.attend_bidirectionally(scope, self.heads, &batch, projected, mixed)?;
             }
             backend.linear(scope, &sublayer.output, mixed, sum)?;
             backend.add(scope, hidden, sum)?;
@@ -307,10 +369,12 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
         let mut tensors = BTreeMap::new();
         for tensor in stored {
             // Checkpoints converted from TensorFlow call a norm's parameters gamma and beta.
-            let name = (tensor.name.strip_prefix("bert.").unwrap_or(&tensor.name))
+            let name = config
+                .features
+                .stem(&tensor.name)
                 .replace("LayerNorm.gamma", "LayerNorm.weight")
                 .replace("LayerNorm.beta", "LayerNorm.bias");
-            if !UNUSED.iter().any(|prefix| name.starts_with(prefix))
+            if !config.features.is_unused(&name)
                 && let Some(earlier) = tensors.insert(name, tensor)
             {
                 return Err(ModelLoadError::Duplicate(quoted(&earlier.name)));
@@ -320,26 +384,58 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
         Ok(Self { backend, tensors, width: config.width as usize, epsilon })
     }
 
+    /// Takes the embedding tables and their norm. If `word_ids` is given, the table of word
+    /// embeddings has only their rows.
     fn embedding(
         &mut self,
         config: &EncoderConfig,
-    ) -> Result<(EmbeddingWeights<B>, NormWeights<B>), ModelLoadError> {
+        word_ids: Option<Vec<u32>>,
+    ) -> Result<(EncoderEmbedding<B>, NormWeights<B>), ModelLoadError> {
         let width = self.width;
         let mut table = |name: &str, rows: u32| {
             self.take(&format!("embeddings.{name}_embeddings.weight"), &[rows as usize, width])
         };
-        let [words, types, positions] = [
-            table("word", config.vocabulary)?,
-            table("token_type", config.token_types)?,
-            table("position", config.positions)?,
-        ];
-        let embedding = EmbeddingWeights {
-            tokens: self.backend.load_matrix(&words),
-            scale: None,
-            token_type: Some(self.backend.load_vector(&widened(&types)?[..width])),
-            positions: Some(self.backend.load_matrix(&positions)),
+        let (vocabulary, padding_id) = (config.vocabulary, config.features.padding_id);
+        let words = table("word", word_ids.as_ref().map_or(vocabulary, |ids| ids.len() as u32))?;
+        let token_types =
+            (config.token_types > 0).then(|| table("token_type", config.token_types)).transpose()?;
+        let positions = table("position", config.positions)?;
+        let embedding = match token_types {
+            Some(types) if !config.is_extended() => {
+                EncoderEmbedding::Device(Box::new(EmbeddingWeights {
+                    tokens: self.backend.load_matrix(&words),
+                    scale: None,
+                    token_type: Some(self.backend.load_vector(&widened(&types)?[..width])),
+                    positions: Some(self.backend.load_matrix(&positions)),
+                }))
+            }
+            token_types => EncoderEmbedding::Host(Box::new(HostEmbedding {
+                words,
+                word_ids,
+                token_types,
+                positions,
+                vocabulary,
+                padding_id,
+            })),
         };
         Ok((embedding, self.norm("embeddings")?))
+    }
+
+    fn relative_bias(&mut self, config: &EncoderConfig) -> Result<Option<Vec<f32>>, ModelLoadError> {
+        let shape = [config.features.relative_buckets as usize, config.heads as usize];
+        let take = || widened(&self.take(&format!("{RELATIVE_BIAS}weight"), &shape)?);
+        (shape[0] > 0).then(take).transpose()
+    }
+
+    fn head(&mut self, config: &EncoderConfig) -> Result<Option<ScoreHead>, ModelLoadError> {
+        let Some(activation) = config.features.head else { return Ok(None) };
+        let ([dense, output], width) = (config.features.layout.names().head, self.width);
+        let mut layer = |name: &str, outputs: usize| {
+            let weights = widened(&self.take(&format!("{name}.weight"), &[outputs, width])?)?;
+            let biases = widened(&self.take(&format!("{name}.bias"), &[outputs])?)?;
+            Ok::<_, ModelLoadError>([weights, biases])
+        };
+        Ok(Some(ScoreHead { dense: layer(dense, width)?, output: layer(output, 1)?, activation }))
     }
 
     fn layer(
@@ -349,11 +445,12 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
     ) -> Result<[EncoderSublayer<B>; 2], ModelLoadError> {
         let (width, inner) = (self.width, config.inner as usize);
         let name = |part: &str| format!("encoder.layer.{layer}.{part}");
-        let qkv = ["query", "key", "value"].map(|one| name(&format!("attention.self.{one}")));
+        let names = config.features.layout.names();
+        let qkv = names.attention_inputs.map(name);
         let attention = EncoderSublayer {
             input: self.linear(&qkv, width, width)?,
-            output: self.linear(&[name("attention.output.dense")], width, width)?,
-            norm: self.norm(&name("attention.output"))?,
+            output: self.linear(&[name(names.attention_output)], width, width)?,
+            norm: self.norm(&name(names.attention_norm))?,
             is_attention: true,
         };
         let feed_forward = EncoderSublayer {

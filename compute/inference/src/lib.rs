@@ -1,4 +1,4 @@
-//! The inference engine for decoders, and the BERT encoder for embeddings.
+//! The inference engine for decoders, and the encoders for embeddings and reranking.
 //!
 //! A request's logits and tokens depend only on the model and the request. The CPU or GPU, the number of
 //! threads, the other requests in a batch, the size of prefill chunks, prefix reuse and preemption
@@ -21,6 +21,7 @@ mod cpu_attention;
 mod cpu_bidirectional;
 mod cuda;
 mod encoder;
+mod encoder_host;
 mod engine;
 mod error;
 mod experts;

@@ -2,7 +2,8 @@
 //! Each part needs only a few tensors, and together they give the engine's bits.
 
 pub use crate::{
-    encoder::{encoder_part, pool},
+    encoder::{encoder_part, encoder_score, pool},
+    encoder_host::distinct_word_ids,
     experts::ExpertRoute,
 };
 

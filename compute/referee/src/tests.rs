@@ -3,6 +3,7 @@
 
 mod answers;
 mod buyer;
+mod encoders;
 mod large;
 mod models;
 mod objectives;

@@ -18,7 +18,7 @@ use crate::{
         transport::{nonce, now, offload, random},
     },
     request::{
-        batch::{CHAT_URL, EMBEDDING_URL},
+        batch::{CHAT_URL, EMBEDDING_URL, RERANK_URL},
         fields::Fields,
     },
 };
@@ -143,6 +143,7 @@ fn prepare(caller: &Caller, endpoint: &str, body: &str) -> ApiResult<Prepared> {
     let seed = u64::from_le_bytes(random()?);
     let (model, prepared) = match endpoint {
         EMBEDDING_URL => return embed::prepare(caller, fields).map(Prepared::Embedding),
+        RERANK_URL => return embed::prepare_rerank(caller, fields).map(Prepared::Embedding),
         CHAT_URL => generate::prepare_chat(caller, fields, seed)?,
         _ => generate::prepare_completion(caller, fields, seed)?,
     };

@@ -4,7 +4,7 @@ use crate::{
     error::{ApiError, ApiResult, excerpt},
     http::registry::{Backend, DecoderHandle, EncoderHandle, ModelRegistry, NamedModel},
     metering::{Charge, TokenDemand},
-    request::batch::EMBEDDING_URL,
+    request::batch::{EMBEDDING_URL, RERANK_URL},
     tenant::Tenant,
 };
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest, dev::Payload, web};
@@ -99,14 +99,21 @@ impl Caller {
     pub(super) fn decoder(&self, name: &str) -> ApiResult<DecoderHandle> {
         match &self.find(name)?.backend {
             Backend::Decoder(decoder) => Ok(decoder.clone()),
-            Backend::Encoder(_) => Err(wrong_kind(name, "computes only embeddings")),
+            Backend::Encoder(encoder) => Err(only_serves(name, encoder)),
             Backend::Unavailable(error) => Err(error.clone()),
         }
     }
 
-    pub(super) fn encoder(&self, name: &str) -> ApiResult<EncoderHandle> {
+    /// Returns the encoder with this name, if it serves the route `url`.
+    pub(super) fn encoder(&self, name: &str, url: &str) -> ApiResult<EncoderHandle> {
         match &self.find(name)?.backend {
-            Backend::Encoder(encoder) => Ok(encoder.clone()),
+            Backend::Encoder(encoder) if encoder.frontend.url() == url => Ok(encoder.clone()),
+            Backend::Encoder(_) | Backend::Decoder(_) if url == RERANK_URL => Err(wrong_kind(
+                name,
+                "is not a reranker. This route needs a cross-encoder, such as \
+                 cross-encoder/ms-marco-MiniLM-L6-v2",
+            )),
+            Backend::Encoder(encoder) => Err(only_serves(name, encoder)),
             Backend::Decoder(_) => Err(wrong_kind(name, "generates text and has no embeddings")),
             Backend::Unavailable(error) => Err(error.clone()),
         }
@@ -126,9 +133,9 @@ impl Caller {
     /// Returns the name of the first model that can answer requests to a route. A model that is not loaded
     /// counts too, so that a restart does not change the choice.
     pub(super) fn default_model(&self, url: &str) -> ApiResult<String> {
-        let suits = |model: &Arc<NamedModel>| match model.backend {
-            Backend::Decoder(_) => url != EMBEDDING_URL,
-            Backend::Encoder(_) => url == EMBEDDING_URL,
+        let suits = |model: &Arc<NamedModel>| match &model.backend {
+            Backend::Decoder(_) => ![EMBEDDING_URL, RERANK_URL].contains(&url),
+            Backend::Encoder(encoder) => url == encoder.frontend.url(),
             Backend::Unavailable(_) => true,
         };
         self.models().into_iter().find(suits).map(|model| model.name.clone()).ok_or_else(|| {
@@ -157,6 +164,13 @@ impl Caller {
                 ApiError { status: 404, ..ApiError::of_param("model_not_found", "model", message) };
             if may_return { error.retry_after(1) } else { error }
         })
+    }
+}
+
+fn only_serves(name: &str, encoder: &EncoderHandle) -> ApiError {
+    match encoder.frontend.url() {
+        RERANK_URL => wrong_kind(name, "is a reranker, and answers only requests to /v1/rerank"),
+        _ => wrong_kind(name, "computes only embeddings"),
     }
 }
 

@@ -52,6 +52,7 @@ pub(super) fn configure(config: &mut ServiceConfig) {
         (MESSAGES, vec![(&post, web::to(messages::create))]),
         ("/v1/messages/count_tokens", vec![(&post, web::to(messages::count_tokens))]),
         ("/v1/embeddings", vec![(&post, web::to(embed::embed))]),
+        ("/v1/rerank", vec![(&post, web::to(embed::rank))]),
         (FILES, vec![(&get, web::to(files::list)), (&post, web::to(files::upload))]),
         ("/v1/files/{id}", vec![(&get, web::to(files::get)), (&delete, web::to(files::delete))]),
         ("/v1/files/{id}/content", vec![(&get, web::to(files::content))]),
@@ -171,7 +172,8 @@ async fn wrong_method(allowed: String) -> HttpResponse {
 async fn unknown_route(request: HttpRequest) -> HttpResponse {
     let message = format!(
         "This server has no route {}. It offers /v1/models, /v1/chat/completions, \
-         /v1/responses, /v1/messages, /v1/completions, /v1/embeddings, /v1/files and /v1/batches.",
+         /v1/responses, /v1/messages, /v1/completions, /v1/embeddings, /v1/rerank, \
+         /v1/files and /v1/batches.",
         excerpt(request.path())
     );
     ApiError::new(404, "unknown_url", message).error_response()

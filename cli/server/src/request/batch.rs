@@ -15,7 +15,8 @@ use serde_json::Value;
 pub const CHAT_URL: &str = "/v1/chat/completions";
 pub const COMPLETION_URL: &str = "/v1/completions";
 pub const EMBEDDING_URL: &str = "/v1/embeddings";
-pub(crate) const ROUTES: [&str; 3] = [CHAT_URL, COMPLETION_URL, EMBEDDING_URL];
+pub const RERANK_URL: &str = "/v1/rerank";
+pub(crate) const ROUTES: [&str; 4] = [CHAT_URL, COMPLETION_URL, EMBEDDING_URL, RERANK_URL];
 
 /// The only value of `completion_window` that the OpenAI API defines.
 pub(crate) const COMPLETION_WINDOW: &str = "24h";

@@ -13,7 +13,7 @@ use matrixai_inference::{Encoder, EngineLimits, InferenceEngine, Model};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool, WeightFormat};
 use matrixai_model::{
     WeightFile,
-    encoder::{EncoderConfig, Pooling},
+    encoder::{EncoderConfig, EncoderFeatures, Pooling},
     gguf,
 };
 use matrixai_protocol::philox::Draw;
@@ -277,6 +277,7 @@ pub(super) fn encoder_parts() -> (EncoderConfig, ModelTextFiles) {
         sequence_max: 16,
         pooling: Pooling::Mean,
         normalises: true,
+        features: EncoderFeatures::BERT,
     };
     let word_piece = json!({
         "pre_tokenizer": { "type": "BertPreTokenizer" },
@@ -294,7 +295,11 @@ pub(super) fn encoder_parts() -> (EncoderConfig, ModelTextFiles) {
 
 /// Returns a safetensors file with the random weights of the encoder.
 pub(super) fn encoder_weights() -> WeightFile {
-    let mut shapes = Vec::new();
+    encoder_weights_with(Vec::new())
+}
+
+/// Works like [`encoder_weights`], with further tensors of these shapes.
+pub(super) fn encoder_weights_with(mut shapes: Vec<(String, Vec<usize>)>) -> WeightFile {
     for (table, rows) in [("word", 5), ("position", 16), ("token_type", 1)] {
         shapes.push((format!("embeddings.{table}_embeddings.weight"), vec![rows, ENCODER_WIDTH]));
     }

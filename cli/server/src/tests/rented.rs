@@ -119,7 +119,7 @@ pub(super) fn remote_decoder(held: &mpsc::Sender<HeldSequence>) -> ServedModel {
     remote(DECODER, (shape, weights), (&TOKENIZER_FILES, CONTEXT), held)
 }
 
-fn remote(
+pub(super) fn remote(
     name: &str,
     (shape, weights): (ModelShape, WeightFile),
     (texts, context): (&ModelTextFiles, usize),

@@ -18,7 +18,7 @@ use matrixai_language::{
         stage::{BackwardStart, Stage, StageAdapter, StageInput},
     },
 };
-use matrixai_model::encoder::{EncoderConfig, Pooling};
+use matrixai_model::encoder::{EncoderConfig, EncoderFeatures, Pooling};
 use matrixai_protocol::{
     language::{AttentionKind, Decoder, DecoderFeatures, E12, Projection},
     philox::Draw,
@@ -257,11 +257,17 @@ fn embeddings() {
         norm_epsilon_e12: 1,
         pooling: Pooling::Mean,
         normalises: true,
+        features: EncoderFeatures::BERT,
         sequence_max: 70,
     };
     let texts = Trial { lengths: vec![67, 1, 9], ..Trial::llama() }.texts();
-    assert_agreement("embeddings", |device| {
-        let mut encoder = Encoder::on_device(device, &config, &[file.clone().into()]).unwrap();
-        encoder.embed_with_witnesses(&mut thread_pool().scope(&mut Unthrottled), &texts).unwrap()
-    });
+    // RoBERTa's embeddings are looked up on the host.
+    let roberta =
+        EncoderConfig { features: EncoderFeatures::ROBERTA, sequence_max: 68, ..config.clone() };
+    for config in [config, roberta] {
+        assert_agreement("embeddings", |device| {
+            let mut encoder = Encoder::on_device(device, &config, &[file.clone().into()]).unwrap();
+            encoder.embed_with_witnesses(&mut thread_pool().scope(&mut Unthrottled), &texts).unwrap()
+        });
+    }
 }

@@ -9,7 +9,7 @@ use matrixai_kernels::{
 };
 use matrixai_model::{
     ModelLoadError,
-    encoder::{EncoderConfig, Pooling},
+    encoder::{EncoderConfig, EncoderFeatures, Pooling},
 };
 use matrixai_protocol::philox::Draw;
 
@@ -27,6 +27,7 @@ const CONFIG: EncoderConfig = EncoderConfig {
     sequence_max: 300,
     pooling: Pooling::Mean,
     normalises: true,
+    features: EncoderFeatures::BERT,
 };
 
 type Rows = Vec<Vec<f64>>;

@@ -4,6 +4,7 @@
 mod agreement;
 mod drafts;
 mod encoder;
+mod encoder_families;
 mod experts;
 mod invariance;
 mod scheduling;

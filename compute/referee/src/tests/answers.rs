@@ -17,7 +17,7 @@ use matrixai_kernels::{
     gpu::exact::ComputeDevice,
 };
 use matrixai_model::{
-    encoder::{EncoderConfig, Pooling},
+    encoder::{EncoderConfig, EncoderFeatures, Pooling},
     pieces,
     plan::Plan,
 };
@@ -66,7 +66,7 @@ impl TokenConstraint for Generated {
 }
 
 /// A job's bundle and files.
-struct Served {
+pub(super) struct Served {
     name: String,
     bundle: v1::InferenceBundle,
     files: Files,
@@ -238,6 +238,7 @@ fn encoder() -> Served {
         sequence_max: 320,
         pooling: Pooling::Mean,
         normalises: true,
+        features: EncoderFeatures::BERT,
     };
     let tables = [("word", 300), ("token_type", 2), ("position", 320)];
     let mut tensors: Vec<_> = tables
@@ -285,7 +286,7 @@ fn encoder() -> Served {
 }
 
 impl Served {
-    fn of(mut model: Model, change: impl FnOnce(&mut Model, &mut v1::InferenceModel)) -> Self {
+    pub(super) fn of(mut model: Model, change: impl FnOnce(&mut Model, &mut v1::InferenceModel)) -> Self {
         let (weights, texts) = (
             model.base.as_ref().map(Into::into),
             Some((&model.file("texts.json", b"{}".into())).into()),
@@ -360,7 +361,7 @@ impl Served {
     }
 
     /// Returns task 1 of a report of two tasks. The forgery bills one token more.
-    fn batch(&self, request: v1::InferenceRequest) -> Work {
+    pub(super) fn batch(&self, request: v1::InferenceRequest) -> Work {
         let (mut files, mut records, mut leaves, mut tokens) =
             (self.files.clone(), Vec::new(), Vec::new(), 0);
         let (name, requests) = (

@@ -19,7 +19,12 @@ Requests: TypeAlias = FilePath | Iterable[str] | Iterable[Mapping[str, Any]] | _
 # The program has the same limit. It is checked here too, so that an endless iterator cannot fill the disk.
 _REQUESTS_MAX = 50_000
 # The route of a request's body, by the field that only such a body has.
-_ROUTES = {"messages": "/v1/chat/completions", "prompt": "/v1/completions", "input": "/v1/embeddings"}
+_ROUTES = {
+    "messages": "/v1/chat/completions",
+    "prompt": "/v1/completions",
+    "input": "/v1/embeddings",
+    "documents": "/v1/rerank",
+}
 
 
 class MachineOptions(TypedDict, total=False):
