@@ -8,7 +8,9 @@
 
 mod activation;
 mod attention;
+mod delta;
 mod floats;
+mod gates;
 mod helper_threads;
 mod int8;
 mod lanes;
@@ -26,7 +28,9 @@ mod tile;
 
 pub use activation::Activation;
 pub use attention::{AttentionHead, HeadGradients};
+pub use delta::{DeltaColumns, DeltaHead};
 pub use floats::Floats;
+pub use gates::logistic;
 pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
 pub use packed::BLOCK;

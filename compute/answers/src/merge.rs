@@ -15,7 +15,7 @@ pub fn merge_bytes(decoder: &Decoder) -> u64 {
     4 * (decoder.parameters() + 2 * largest)
 }
 
-/// Returns the same weight file as `matrixai train --merge`.
+/// Returns the same weights as `matrixai train --merge`.
 pub(crate) fn merged(
     decoder: &Decoder,
     (base, weights): (&BaseModel, &[WeightFile]),
@@ -24,5 +24,5 @@ pub(crate) fn merged(
     let untrained = LanguageSpec::untrained(decoder.clone(), Some(lora.clone()));
     let spec = LanguageSpec { base: Some(base.clone()), ..untrained };
     let model = Transformer::from_files(&spec, weights, adapter, &[0; 32], 1)?;
-    Ok(model.to_merged_safetensors().into())
+    Ok(model.to_merged_decoder().into())
 }

@@ -5,14 +5,14 @@
 //! copies only token ids, logits and the hidden states at the ends of a range of layers. Every
 //! back end must give the bits of the CPU's.
 
-use crate::experts::MixtureWeights;
+use crate::{cache_layout::KvShape, experts::MixtureWeights, extended::ExtendedOperations};
 use matrixai_kernels::{
     Stopped,
     exact::{Activation, PoolScope},
     gpu::exact::DeviceError,
 };
-use matrixai_model::{ModelLoadError, weights::StoredTensor};
-use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
+use matrixai_model::{ModelLoadError, plan::ExtendedAttention, weights::StoredTensor};
+use matrixai_protocol::language::{AttentionKind, Precision, QueryScaling};
 use std::{fmt::Debug, ops::Range};
 
 /// A LoRA adapter of a [`crate::Model`].
@@ -32,14 +32,26 @@ pub struct SequenceChunk<'a> {
     pub adapter: Option<AdapterId>,
     /// The number of tokens, counted from the chunk's end, whose logits are needed.
     pub outputs: usize,
+    pub state: StateAccess<'a>,
 }
 
-/// The dimensions of the keys and values of one token.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct KvShape {
-    pub(crate) layers: usize,
-    pub(crate) key_heads: usize,
-    pub(crate) head_width: usize,
+/// The pages of the recurrent states that a chunk reads and writes. Each state has [`crate::Model::state_pages`]
+/// pages, so all are empty for a model without recurrent layers. No other chunk may use a page that is written.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StateAccess<'a> {
+    /// The state before the chunk, which is not read at position 0.
+    pub from: &'a [usize],
+    /// The state after the chunk.
+    pub to: &'a [usize],
+    /// Further states to write, in ascending order of their positions.
+    pub checkpoints: &'a [StateCheckpoint],
+}
+
+/// The recurrent state after a sequence's first `position` tokens.
+#[derive(Debug, Clone)]
+pub struct StateCheckpoint {
+    pub position: usize,
+    pub pages: Vec<usize>,
 }
 
 /// The embedding tables of a model.
@@ -87,8 +99,16 @@ pub(crate) struct LoraWeights<B: Backend> {
 pub(crate) struct AttentionLayer<B: Backend> {
     /// The index of the layer among those that the KV cache holds.
     pub(crate) cache_layer: usize,
-    /// The norms of each head's query and key, which precede RoPE.
-    pub(crate) head_norms: Option<[NormWeights<B>; 2]>,
+    /// The position of the layer's keys and values within a page of the CPU's cache, in floats.
+    pub(crate) cache_offset: usize,
+    pub(crate) key_heads: usize,
+    pub(crate) head_width: usize,
+    /// The norms of each head's query, key and value, which precede RoPE.
+    pub(crate) head_norms: [Option<NormWeights<B>>; 3],
+    pub(crate) extended: Option<ExtendedAttention>,
+    pub(crate) query_scaling: Option<QueryScaling>,
+    /// The sink of each query head, or none.
+    pub(crate) sinks: Vec<f32>,
     /// The number of tokens that a query sees, including its own, or 0 for all earlier tokens.
     pub(crate) window: usize,
     /// The factor of the scores.
@@ -133,6 +153,14 @@ pub(crate) trait Backend: Debug + Send + Sized {
     /// Makes a device with memory of its own only allocate the outputs of operations, or compute
     /// them again.
     fn set_rehearsing(&mut self, _is_rehearsing: bool) {}
+
+    /// Returns the operations of extended layers.
+    ///
+    /// # Panics
+    /// Panics if the device lacks them.
+    fn extended(&mut self) -> &mut dyn ExtendedOperations<Self> {
+        unreachable!("only the CPU loads extended layers")
+    }
 
     /// Sets the precision of [`Backend::linear`].
     fn set_precision(&mut self, precision: Precision);
@@ -207,12 +235,13 @@ pub(crate) trait Backend: Debug + Send + Sized {
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
 
-    /// Passes each row through the experts that it is routed to.
+    /// Passes each row through the experts that it is routed to. The inputs are the residual stream, which a
+    /// router with a norm of its own reads, and the normalised stream.
     fn mix_experts(
         &mut self,
         scope: &mut PoolScope<'_>,
         mixture: &Self::Mixture,
-        x: &Self::Buffer,
+        inputs: [&Self::Buffer; 2],
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
 
@@ -265,16 +294,6 @@ pub(crate) trait Backend: Debug + Send + Sized {
         qkv: &Self::Buffer,
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
-}
-
-impl KvShape {
-    pub(crate) const fn new(decoder: &Decoder, layers: usize) -> Self {
-        Self {
-            layers,
-            key_heads: decoder.key_heads as usize,
-            head_width: decoder.head_width as usize,
-        }
-    }
 }
 
 impl SequenceChunk<'_> {

@@ -2,29 +2,31 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights,
+        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights,
         NormWeights, SequenceChunk,
     },
+    cache_layout::KvShape,
     cpu_attention::CpuKvPages,
     cpu_bidirectional::BidirectionalAttention,
     experts::{MixtureScratch, MixtureWeights},
+    extended::ExtendedOperations,
 };
 use matrixai_kernels::{
     Stopped,
     exact::{
-        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope,
+        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope,
         Product, ProjectionScratch, StoredMatrix, WeightFormat,
     },
 };
-use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
-use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
+use matrixai_model::{ModelLoadError, rope::{RopeTable, query_factor}, weights::StoredTensor};
+use matrixai_protocol::language::{AttentionKind, Precision};
 use std::{collections::BTreeMap, ops::Range};
 
 /// The cost per element in matrix product operations, from which the thread pool decides whether a
 /// row operation is worth dividing. `LIGHT` applies to additions, and `HEAVY` to non-linear
 /// functions.
-const LIGHT: usize = 24;
-const HEAVY: usize = 80;
+pub(crate) const LIGHT: usize = 24;
+pub(crate) const HEAVY: usize = 80;
 /// The number of elements that one task normalises, which takes a few microseconds.
 const NORM_TASK_ELEMENTS: usize = 1 << 14;
 
@@ -46,28 +48,21 @@ pub(crate) struct CpuBackend {
 /// A matrix of activations, which keeps its allocation from step to step.
 #[derive(Debug, Default)]
 pub(crate) struct CpuBuffer {
-    values: Floats,
+    pub(crate) values: Floats,
     columns: usize,
 }
 
-/// Returns the memory that the CPU's KV cache needs for one sequence of this many tokens.
-#[must_use]
-pub fn kv_cache_bytes(decoder: &Decoder, tokens: usize) -> u64 {
-    let page = CpuKvPages::page_bytes(KvShape::new(decoder, decoder.layers as usize));
-    page.saturating_mul(tokens.div_ceil(PAGE_TOKENS) as u64)
-}
-
 impl CpuBuffer {
-    fn matrix(&self) -> Matrix<'_> {
+    pub(crate) fn matrix(&self) -> Matrix<'_> {
         Matrix::new(&self.values, self.columns)
     }
 
-    fn matrix_mut(&mut self) -> MatrixMut<'_> {
+    pub(crate) fn matrix_mut(&mut self) -> MatrixMut<'_> {
         MatrixMut::new(&mut self.values, self.columns)
     }
 
     /// Changes the buffer's shape, after which its contents are arbitrary.
-    fn reshape(&mut self, rows: usize, columns: usize) -> MatrixMut<'_> {
+    pub(crate) fn reshape(&mut self, rows: usize, columns: usize) -> MatrixMut<'_> {
         self.columns = columns;
         MatrixMut::new(self.values.fit(rows * columns), columns)
     }
@@ -80,6 +75,10 @@ impl Backend for CpuBackend {
     type Rope = RopeTable;
     type KvPages = CpuKvPages;
     type Mixture = MixtureWeights;
+
+    fn extended(&mut self) -> &mut dyn ExtendedOperations<Self> {
+        self
+    }
 
     fn set_precision(&mut self, precision: Precision) {
         self.precision = precision;
@@ -249,14 +248,14 @@ impl Backend for CpuBackend {
         &mut self,
         scope: &mut PoolScope<'_>,
         mixture: &MixtureWeights,
-        x: &CpuBuffer,
+        inputs: [&CpuBuffer; 2],
         out: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
-        let x = x.matrix();
-        let routes = self.mixture.route(scope, (&mixture.router, mixture.settings), x)?;
+        let [residual, x] = inputs.map(CpuBuffer::matrix);
+        let routes = self.mixture.route(scope, &mixture.router, [residual, x])?;
         out.reshape(x.rows(), x.columns());
         out.values.fill(0.0);
-        let experts = (|expert: u32| &mixture.experts[expert as usize], mixture.activation);
+        let experts = (|expert: u32| mixture.expert(expert as usize), mixture.gate);
         self.mixture.add_outputs(scope, experts, (x, &routes), out.matrix_mut())
     }
 
@@ -291,13 +290,19 @@ impl Backend for CpuBackend {
         cache: &mut CpuKvPages,
     ) -> Result<(), Stopped> {
         rope.extend_to(batch.iter().map(SequenceChunk::end).max().unwrap_or(0));
-        let width = cache.shape().head_width;
-        cache.append(scope, layer.cache_layer, batch, qkv.matrix_mut(), |simd, position, parts| {
+        // Shared keys and values have been normalised and rotated by the layer that computed them.
+        let rotated = if layer.extended.is_some_and(|of| of.read_channel().is_some()) { 1 } else { 2 };
+        cache.append(scope, layer, batch, qkv.matrix_mut(), |simd, position, parts| {
             for (index, heads) in parts.into_iter().enumerate() {
-                if let Some(norms) = &layer.head_norms {
-                    normalise_heads(simd, &norms[index], heads);
+                if let Some(norm) = &layer.head_norms[index] {
+                    normalise_heads(simd, norm, heads);
                 }
-                rope.rotate(simd, heads, width, position, 1.0);
+                if index < rotated {
+                    rope.rotate(simd, heads, layer.head_width, position, 1.0);
+                }
+                if let Some(scaling) = layer.query_scaling.filter(|_| index == 0) {
+                    simd.scale(heads, query_factor(scaling, position));
+                }
             }
         })
     }
@@ -310,8 +315,8 @@ impl Backend for CpuBackend {
         qkv: &CpuBuffer,
         out: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
-        let (qkv, shape) = (qkv.matrix(), cache.shape());
-        let (rows, columns) = (qkv.rows(), qkv.columns() - 2 * shape.key_heads * shape.head_width);
+        let qkv = qkv.matrix();
+        let (rows, columns) = (qkv.rows(), qkv.columns() - 2 * layer.key_heads * layer.head_width);
         cache.attend(scope, layer, batch, qkv.part(0..rows, 0..columns), out.reshape(rows, columns))
     }
 

@@ -1,6 +1,9 @@
 //! The CPU's KV cache, and the division of a batch's attention among threads.
 
-use crate::backend::{AttentionLayer, Backend, KvShape, SequenceChunk};
+use crate::{
+    backend::{AttentionLayer, Backend, SequenceChunk},
+    cache_layout::KvShape,
+};
 use matrixai_kernels::{
     Stopped,
     exact::{
@@ -8,7 +11,7 @@ use matrixai_kernels::{
         PoolScope,
     },
 };
-use std::cmp::Reverse;
+use std::{cmp::Reverse, mem::take, ops::Range};
 
 /// The maximum number of tokens in an attention task. The number is a multiple of the kernel's
 /// band of query rows, so that only the last task of a chunk has a partial band.
@@ -19,7 +22,8 @@ const PARALLEL_COST_MIN: usize = 1 << 13;
 /// The cost per element of rotating and storing, in matrix product operations.
 const APPEND_OPS: usize = 48;
 
-/// The pages of a KV cache. A page holds one [`PageLayout`] for each key-value head of each layer.
+/// The pages of a KV cache. A page holds one [`PageLayout`] for each key-value head of each layer, or
+/// the recurrent states of some heads.
 #[derive(Debug)]
 pub(crate) struct CpuKvPages {
     shape: KvShape,
@@ -38,29 +42,44 @@ impl CpuKvPages {
         Self { shape, pages: Vec::new() }
     }
 
-    pub(crate) const fn page_bytes(shape: KvShape) -> u64 {
-        (Self::page_floats(shape) * size_of::<f32>()) as u64
+    /// Returns one head's part of the state in these pages.
+    pub(crate) fn state(&self, pages: &[usize], slot: usize) -> &[f32] {
+        let KvShape { slot_floats, slots_per_page, .. } = self.shape;
+        &self.pages[pages[slot / slots_per_page]][slot % slots_per_page * slot_floats..][..slot_floats]
     }
 
-    const fn page_floats(shape: KvShape) -> usize {
-        shape.layers * shape.key_heads * PageLayout { head_width: shape.head_width }.floats()
+    /// Lends `work` some heads' parts of each of the `written` states, and the rest of the cache to read.
+    pub(crate) fn with_states<'a, T>(
+        &mut self,
+        slots: Range<usize>,
+        written: impl Iterator<Item = &'a [usize]>,
+        work: impl for<'b> FnOnce(&'b Self, Vec<Vec<&'b mut [f32]>>) -> T,
+    ) -> T {
+        let KvShape { slot_floats, slots_per_page, .. } = self.shape;
+        let used = slots.start / slots_per_page..slots.end.div_ceil(slots_per_page);
+        let numbers: Vec<usize> = written.flat_map(|pages| &pages[used.clone()]).copied().collect();
+        numbers.iter().for_each(|page| self.allocate(*page));
+        let mut lent: Vec<Floats> = numbers.iter().map(|page| take(&mut self.pages[*page])).collect();
+        let states = lent.chunks_mut(used.len()).map(|pages| {
+            let all = pages.iter_mut().flat_map(|page| page.chunks_exact_mut(slot_floats).take(slots_per_page));
+            all.skip(slots.start % slots_per_page).take(slots.len()).collect()
+        });
+        let result = work(self, states.collect());
+        numbers.into_iter().zip(lent).for_each(|(number, page)| self.pages[number] = page);
+        result
     }
 
-    pub(crate) const fn shape(&self) -> KvShape {
-        self.shape
-    }
-
-    /// Calls `prepare` with the position, queries and keys of each token, and then stores the
+    /// Calls `prepare` with the position, queries, keys and values of each token, and then stores the
     /// token's keys and values. Each page that is written is one task.
-    pub(crate) fn append(
+    pub(crate) fn append<B: Backend>(
         &mut self,
         scope: &mut PoolScope<'_>,
-        layer: usize,
+        layer: &AttentionLayer<B>,
         batch: &[SequenceChunk<'_>],
         mut qkv: MatrixMut<'_>,
-        prepare: impl Fn(InstructionSet, usize, [&mut [f32]; 2]) + Sync,
+        prepare: impl Fn(InstructionSet, usize, [&mut [f32]; 3]) + Sync,
     ) -> Result<(), Stopped> {
-        let KvShape { key_heads, head_width, .. } = self.shape;
+        let AttentionLayer { key_heads, head_width, cache_offset, .. } = *layer;
         let (layout, key_columns) = (PageLayout { head_width }, key_heads * head_width);
         let mut writes = Vec::with_capacity(batch.len());
         for chunk in batch {
@@ -82,12 +101,12 @@ impl CpuKvPages {
             (page.expect("only one chunk writes to a page"), position, rows)
         });
         scope.each(tasks, |thread, (page, position, mut rows)| {
-            let page = &mut page[layer * key_heads * layout.floats()..];
+            let page = &mut page[cache_offset..];
             for (row, position) in (0..rows.rows()).zip(position..) {
                 let row = rows.row(row);
                 let (queries, rest) = row.split_at_mut(row.len() - 2 * key_columns);
                 let (keys, values) = rest.split_at_mut(key_columns);
-                prepare(thread.instructions, position, [queries, keys]);
+                prepare(thread.instructions, position, [queries, keys, values]);
                 let heads = keys.chunks_exact(head_width).zip(values.chunks_exact(head_width));
                 for ((key, value), part) in heads.zip(page.chunks_exact_mut(layout.floats())) {
                     layout.store(part, position % PAGE_TOKENS, key, value);
@@ -106,9 +125,9 @@ impl CpuKvPages {
         queries: Matrix<'_>,
         mut out: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        let KvShape { key_heads, head_width, .. } = self.shape;
+        let AttentionLayer { key_heads, head_width, .. } = *layer;
         let (layout, group_columns) = (PageLayout { head_width }, queries.columns() / key_heads);
-        let page_tables = self.page_tables(layer.cache_layer, batch);
+        let page_tables = self.page_tables(layer, batch);
         // The query heads of a group share one read of the cache, so they are separated only if
         // threads would otherwise be idle.
         let bands: usize = batch.iter().map(|chunk| chunk.tokens.len().div_ceil(TASK_TOKENS)).sum();
@@ -134,6 +153,7 @@ impl CpuKvPages {
                             pages: &page_tables[head * pages..][..pages],
                             window: layer.window,
                             scale: layer.scale,
+                            sinks: layer.sinks.get(first / head_width..).unwrap_or_default(),
                         };
                         tasks.push(AttentionTask { attention, out });
                     }
@@ -163,19 +183,19 @@ impl CpuKvPages {
             self.pages.resize_with(page + 1, Floats::default);
         }
         if self.pages[page].is_empty() {
-            self.pages[page] = Floats::zeros(Self::page_floats(self.shape));
+            self.pages[page] = Floats::zeros(self.shape.page_floats);
         }
     }
 
     /// Lists the parts of the pages that a layer reads, by chunk, key-value head and position.
-    fn page_tables(&self, layer: usize, batch: &[SequenceChunk<'_>]) -> Vec<&[f32]> {
-        let KvShape { key_heads, head_width, .. } = self.shape;
+    fn page_tables<B: Backend>(&self, layer: &AttentionLayer<B>, batch: &[SequenceChunk<'_>]) -> Vec<&[f32]> {
+        let AttentionLayer { key_heads, head_width, cache_offset, .. } = *layer;
         let floats = PageLayout { head_width }.floats();
         let mut parts = Vec::with_capacity(key_heads * batch.iter().map(page_count).sum::<usize>());
         for chunk in batch {
-            for head in layer * key_heads..(layer + 1) * key_heads {
+            for head in 0..key_heads {
                 let pages = chunk.pages[..page_count(chunk)].iter();
-                parts.extend(pages.map(|page| &self.pages[*page][head * floats..][..floats]));
+                parts.extend(pages.map(|page| &self.pages[*page][cache_offset + head * floats..][..floats]));
             }
         }
         parts

@@ -3,9 +3,10 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights,
+        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights,
         NormWeights, SequenceChunk,
     },
+    cache_layout::KvShape,
     experts::MixtureWeights,
 };
 use matrixai_kernels::{
@@ -320,7 +321,7 @@ impl Backend for CudaBackend {
         &mut self,
         _: &mut PoolScope<'_>,
         mixture: &Infallible,
-        _: &CudaBuffer,
+        _: [&CudaBuffer; 2],
         _: &mut CudaBuffer,
     ) -> Result<(), Stopped> {
         match *mixture {}

@@ -35,7 +35,7 @@ impl InferenceEngine {
         if model.layers().len() != model.decoder().layers as usize {
             return Err(InferenceError::PartialModel);
         }
-        let pages = model.prepare(&mut limits)?;
+        let pages = [model.prepare(&mut limits)?, model.state_pages()];
         let sizes = if model.is_on_gpu() { PassSizes::GPU } else { PassSizes::CPU };
         Ok(Self {
             model,

@@ -11,8 +11,13 @@ use matrixai_kernels::{
         StoredMatrix,
     },
 };
-use matrixai_model::weights::StoredTensor;
-use matrixai_protocol::language::Experts;
+use matrixai_model::{
+    experts::ExpertWeights,
+    plan::{Plan, fraction},
+    weights::StoredTensor,
+};
+use matrixai_protocol::language::{Experts, MixtureForm};
+use std::{cell::OnceCell, iter::repeat_n};
 
 /// The softmax needs rows of whole vectors of this many values.
 const LANES: usize = 16;
@@ -22,11 +27,29 @@ const ACTIVATION_OPS: usize = 80;
 /// The weights of one layer's mixture.
 #[derive(Debug)]
 pub(crate) struct MixtureWeights {
+    pub(crate) router: Router,
+    pub(crate) gate: ExpertGate,
+    pub(crate) form: MixtureForm,
+    /// The tensors of each expert, and its weights once a token has been routed to it.
+    pub(crate) experts: Vec<(Vec<StoredTensor>, OnceCell<ExpertWeights>)>,
+}
+
+/// The weights of a [`matrixai_model::plan::Mixture`] that choose the experts and their shares.
+#[derive(Debug)]
+pub(crate) struct Router {
     pub(crate) settings: Experts,
-    pub(crate) activation: Activation,
-    pub(crate) router: StoredTensor,
-    /// The gate, up and down matrices of each expert.
-    pub(crate) experts: Vec<[StoredTensor; 3]>,
+    pub(crate) matrix: StoredTensor,
+    pub(crate) bias: Option<Vec<f32>>,
+    /// The weight and the epsilon of the router's own norm.
+    pub(crate) norm: Option<(Vec<f32>, f32)>,
+    pub(crate) share_factors: Option<Vec<f32>>,
+}
+
+/// The activation function of the experts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ExpertGate {
+    Plain(Activation),
+    Clamped { limit: f32, steepness: f32 },
 }
 
 /// The assignment of one token to one expert.
@@ -50,25 +73,63 @@ pub(crate) struct MixtureScratch {
     mixed: Floats,
 }
 
+impl MixtureWeights {
+    pub(crate) fn expert(&self, index: usize) -> &ExpertWeights {
+        let (tensors, weights) = &self.experts[index];
+        weights.get_or_init(|| ExpertWeights::assemble(self.form, tensors))
+    }
+}
+
+impl ExpertGate {
+    pub(crate) fn of(plan: &Plan) -> Self {
+        match plan.decoder.features.extensions.mixture {
+            MixtureForm::Clamped { limit_e12, steepness_e12, .. } => {
+                Self::Clamped { limit: fraction(limit_e12) as f32, steepness: fraction(steepness_e12) as f32 }
+            }
+            _ => Self::Plain(plan.activation()),
+        }
+    }
+
+    fn forward(self, simd: InstructionSet, x: &[f32], y: &mut [f32]) {
+        match self {
+            Self::Plain(activation) => activation.forward(simd, x, y),
+            Self::Clamped { limit, steepness } => simd.clamped_swiglu(x, y, limit, steepness),
+        }
+    }
+}
+
 impl MixtureScratch {
-    /// Returns the routes of the rows of `x`, in ascending order of experts and rows.
+    /// Returns the routes of a batch's rows in ascending order of experts and rows, given the residual
+    /// stream and the experts' input.
     pub(crate) fn route(
         &mut self,
         scope: &mut PoolScope<'_>,
-        (router, settings): (&StoredTensor, Experts),
-        x: Matrix<'_>,
+        router: &Router,
+        [residual, x]: [Matrix<'_>; 2],
     ) -> Result<Vec<ExpertRoute>, Stopped> {
+        let (settings, width) = (router.settings, x.columns());
+        if let Some((weight, epsilon)) = &router.norm {
+            let rows = [&mut self.outer, &mut self.mixed].map(|of| MatrixMut::new(of.fit(x.rows() * width), width));
+            scope.rows(rows, ACTIVATION_OPS, &|simd, row, [y, unit]| {
+                simd.norm(residual.row(row), weight, false, *epsilon, unit, y);
+                simd.scale(y, 1.0 / (width as f32).sqrt());
+            })?;
+        }
+        let x = if router.norm.is_some() { Matrix::new(&self.outer, width) } else { x };
         let (count, mut routes) = (settings.count as usize, Vec::new());
         let pitch = count.next_multiple_of(LANES);
         let logits = self.logits.fit(x.rows() * pitch);
         let mut padded = MatrixMut::new(logits, pitch);
-        scope.project(x, &[router.matrix()], padded.take_columns(count), &mut self.projection)?;
+        scope.project(x, &[router.matrix.matrix()], padded.take_columns(count), &mut self.projection)?;
         for (row, logits) in (0..).zip(logits.chunks_exact_mut(pitch)) {
+            if let Some(bias) = &router.bias {
+                scope.instructions().add(&mut logits[..count], bias);
+            }
             let chosen = choose(scope.instructions(), settings, logits);
             routes.extend(chosen.map(|(expert, share)| ExpertRoute {
                 expert: expert as u32,
                 row,
-                share,
+                share: router.share_factors.as_ref().map_or(share, |factors| share * factors[expert]),
             }));
         }
         routes.sort_by_key(|route| route.expert);
@@ -80,14 +141,16 @@ impl MixtureScratch {
     pub(crate) fn add_outputs<'a>(
         &mut self,
         scope: &mut PoolScope<'_>,
-        (matrices_of, activation): (impl Fn(u32) -> &'a [StoredTensor; 3], Activation),
+        (weights_of, activation): (impl Fn(u32) -> &'a ExpertWeights, ExpertGate),
         (x, routes): (Matrix<'_>, &[ExpertRoute]),
         mut sums: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        let experts: Vec<(usize, [StoredMatrix<'_>; 3])> = routes
-            .chunk_by(|a, b| a.expert == b.expert)
-            .map(|run| (run.len(), matrices_of(run[0].expert).each_ref().map(StoredTensor::matrix)))
-            .collect();
+        let (mut experts, mut biases) = (Vec::<(usize, [StoredMatrix<'_>; 3])>::new(), Vec::new());
+        for run in routes.chunk_by(|a, b| a.expert == b.expert) {
+            let weights = weights_of(run[0].expert);
+            experts.push((run.len(), weights.matrices.each_ref().map(StoredTensor::matrix)));
+            biases.extend(weights.biases.iter().flat_map(|biases| repeat_n(biases, run.len())));
+        }
         let Some((_, [gate, ..])) = experts.first() else { return Ok(()) };
         let (width, inner, rows) = (x.columns(), gate.rows(), routes.len());
         let [inputs, outputs] = [0..2, 2..3].map(|part| {
@@ -105,9 +168,12 @@ impl MixtureScratch {
             MatrixMut::new(projected, 2 * inner),
             projection,
         )?;
-        let projected = Matrix::new(projected, 2 * inner);
-        scope.rows([MatrixMut::new(mixed, inner)], ACTIVATION_OPS, &|simd, row, [out]| {
-            activation.forward(simd, projected.row(row), out);
+        let rows = [MatrixMut::new(mixed, inner), MatrixMut::new(projected, 2 * inner)];
+        scope.rows(rows, ACTIVATION_OPS, &|simd, row, [out, projected]| {
+            if let Some([bias, _]) = biases.get(row) {
+                simd.add(projected, bias);
+            }
+            activation.forward(simd, projected, out);
         })?;
         scope.project_groups(
             Matrix::new(mixed, inner),
@@ -115,7 +181,10 @@ impl MixtureScratch {
             MatrixMut::new(outer, width),
             projection,
         )?;
-        for (output, route) in outer.chunks_exact(width).zip(routes) {
+        for (row, (output, route)) in outer.chunks_exact_mut(width).zip(routes).enumerate() {
+            if let Some([_, bias]) = biases.get(row) {
+                scope.instructions().add(output, bias);
+            }
             scope.instructions().add_scaled(sums.row(route.row as usize), route.share, output);
         }
         Ok(())

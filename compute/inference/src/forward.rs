@@ -1,9 +1,12 @@
 //! The forward pass of a range of a decoder's layers over a batch of sequences, on any back end.
 
 use crate::{
-    backend::{AdapterId, Backend, EmbeddingWeights, KvShape, SequenceChunk},
-    layers::{AdaptedLinear, HeadWeights, LayerLoader, SublayerWeights},
+    backend::{AdapterId, Backend, EmbeddingWeights, SequenceChunk, StateAccess},
+    cache_layout::KvShape,
+    extended::PerLayerWeights,
+    layers::{HeadWeights, LayerLoader, SublayerWeights},
     scheduler::EngineLimits,
+    sublayer::{Buffers, SublayerPass},
 };
 use matrixai_kernels::{
     Stopped, Unthrottled,
@@ -12,22 +15,23 @@ use matrixai_kernels::{
 };
 use matrixai_model::{
     ModelLoadError, WeightFile,
-    plan::{Plan, TensorId},
+    plan::{Plan, StreamLayout, TensorId},
     weights::StoredTensor,
 };
 use matrixai_protocol::language::{Decoder, Lora, Precision, RANK_MAX};
-use std::{mem, ops::Range};
+use std::ops::Range;
 
 /// The weights, the KV cache and the activations of a [`crate::Model`], whose methods describe those
 /// of the same names here.
 #[derive(Debug)]
 pub(crate) struct Network<B: Backend> {
     backend: B,
-    width: usize,
+    stream: StreamLayout,
     kv_shape: KvShape,
     cache: B::KvPages,
     /// The embedding, if the range starts with the first layer.
     embedding: Option<EmbeddingWeights<B>>,
+    per_layer: Option<PerLayerWeights<B>>,
     sublayers: Vec<SublayerWeights<B>>,
     /// The output head, if the range ends with the last layer.
     head: Option<HeadWeights<B>>,
@@ -35,21 +39,8 @@ pub(crate) struct Network<B: Backend> {
     ropes: Vec<B::Rope>,
     activation: Activation,
     buffers: Buffers<B::Buffer>,
-}
-
-/// The activations of a batch, reused from step to step.
-#[derive(Debug, Default)]
-struct Buffers<T> {
-    residual: T,
-    /// The output of a norm.
-    normed: T,
-    /// The concatenated outputs of a sublayer's input projections.
-    projected: T,
-    /// The input of a sublayer's output projection.
-    mixed: T,
-    /// The output of a sublayer's output projection.
-    update: T,
-    logits: T,
+    /// The rows for the next stage, in a decoder with channels.
+    joined: Vec<f32>,
 }
 
 impl<B: Backend> Network<B> {
@@ -60,20 +51,13 @@ impl<B: Backend> Network<B> {
         files: &[WeightFile],
         layers: Range<usize>,
     ) -> Result<Self, ModelLoadError> {
-        let (plan, kv_shape) = (Plan::new(decoder, None), KvShape::new(decoder, layers.len()));
+        let plan = Plan::new(decoder, None);
         let mut loader = LayerLoader::new(&mut backend, &plan, 0..plan.base_tensors, files)?;
-        let network = Self {
-            embedding: (layers.start == 0).then(|| loader.embedding()),
-            sublayers: loader.sublayers(layers.clone())?,
-            head: (layers.end == decoder.layers as usize).then(|| loader.head()).transpose()?,
-            ropes: decoder.attention_kinds().iter().map(|kind| backend.new_rope(kind)).collect(),
-            activation: plan.activation(),
-            width: plan.width(),
-            kv_shape,
-            cache: backend.new_kv_pages(kv_shape, 1),
-            backend,
-            buffers: Buffers::default(),
-        };
+        let embedding = (layers.start == 0).then(|| loader.embedding());
+        let per_layer = if layers.start == 0 { loader.per_layer_embedding()? } else { None };
+        let sublayers = loader.sublayers(layers.clone())?;
+        let head = (layers.end == decoder.layers as usize).then(|| loader.head()).transpose()?;
+        let network = Self { embedding, per_layer, head, ..Self::new(backend, &plan, layers, sublayers) };
         network.confirm()?;
         Ok(network)
     }
@@ -86,22 +70,33 @@ impl<B: Backend> Network<B> {
         index: usize,
     ) -> Result<Self, ModelLoadError> {
         let mut loader = LayerLoader::of_tensors(&mut backend, plan, tensors);
-        let mut sublayer = loader.sublayer(index, 0)?;
+        let mut sublayer = loader.sublayer(index, index / 2)?;
         let [input, output] = loader.adapter(&plan.sublayers[index]);
         (sublayer.input.adapters, sublayer.output.adapters) = (vec![input], vec![output]);
-        let (kv_shape, kinds) = (KvShape::new(&plan.decoder, 1), plan.decoder.attention_kinds());
-        Ok(Self {
+        Ok(Self::new(backend, plan, index / 2..index / 2 + 1, vec![sublayer]))
+    }
+
+    fn new(backend: B, plan: &Plan, layers: Range<usize>, sublayers: Vec<SublayerWeights<B>>) -> Self {
+        let (kv_shape, kinds) = (KvShape::new(&plan.decoder, layers), plan.decoder.attention_kinds());
+        let channels = plan.channels.iter().map(|_| B::Buffer::default()).collect();
+        Self {
             embedding: None,
-            sublayers: vec![sublayer],
+            per_layer: None,
+            sublayers,
             head: None,
             ropes: kinds.iter().map(|kind| backend.new_rope(kind)).collect(),
             activation: plan.activation(),
-            width: plan.width(),
+            stream: plan.stream(),
             kv_shape,
             cache: backend.new_kv_pages(kv_shape, 1),
             backend,
-            buffers: Buffers::default(),
-        })
+            buffers: Buffers { channels, ..Buffers::default() },
+            joined: Vec::new(),
+        }
+    }
+
+    pub(crate) const fn kv_shape(&self) -> KvShape {
+        self.kv_shape
     }
 
     pub(crate) fn add_adapter(
@@ -192,7 +187,7 @@ impl<B: Backend> Network<B> {
             (vec![0; limits.context], vec![0; limits.context.div_ceil(PAGE_TOKENS)]);
         let chunk = |count: usize| {
             let (tokens, position) = (&tokens[..count], limits.context - count);
-            SequenceChunk { tokens, position, pages: &pages, adapter, outputs: count }
+            SequenceChunk { tokens, position, pages: &pages, adapter, outputs: count, state: StateAccess::default() }
         };
         let prompts = (0..limits.batch_tokens).step_by(limits.context);
         let prompts = prompts.map(|done| chunk(limits.context.min(limits.batch_tokens - done)));
@@ -200,7 +195,7 @@ impl<B: Backend> Network<B> {
         // A token without an output makes the buffers change roles, so each is tried in both.
         batch.last_mut().into_iter().for_each(|last| last.outputs = 0);
         let rows: usize = batch.iter().map(|chunk| chunk.tokens.len()).sum();
-        let input = self.embedding.is_none().then(|| vec![0.0; rows * self.width]);
+        let input = self.embedding.is_none().then(|| vec![0.0; rows * self.stream.width()]);
         let (mut thread_pool, mut throttle) =
             (ThreadPool::new(InstructionSet::fastest(), 1), Unthrottled);
         let scope = &mut thread_pool.scope(&mut throttle);
@@ -219,66 +214,106 @@ impl<B: Backend> Network<B> {
         batch: &[SequenceChunk<'_>],
         input: Option<&[f32]>,
     ) -> Result<(), Stopped> {
-        let Self { backend, buffers, ropes, cache, .. } = self;
-        let Buffers { residual, normed, projected, mixed, update, .. } = buffers;
         let rows: usize = batch.iter().map(|chunk| chunk.tokens.len()).sum();
-        let width = self.width;
         assert!(rows > 0, "a batch has tokens");
-        backend.begin_batch(batch);
+        self.backend.begin_batch(batch);
         match (&self.embedding, input) {
-            (Some(embedding), None) => backend.embed(embedding, batch, residual),
-            (None, Some(input)) if input.len() == rows * width => {
-                backend.write(input, width, residual);
+            (Some(embedding), None) => {
+                self.backend.embed(embedding, batch, &mut self.buffers.residual);
+                self.begin_channels(scope, batch, rows)?;
             }
+            (None, Some(input)) if input.len() == rows * self.stream.width() => match &self.stream.widths[..] {
+                [_] => self.set_input(0, input),
+                _ => self.stream.split(input).iter().enumerate().for_each(|(part, of)| self.set_input(part, of)),
+            },
             _ => panic!("exactly the later ranges of layers take one hidden state per token"),
         }
+        self.run_sublayers(scope, batch)
+    }
+
+    /// Sets the residual stream, which is part 0, or a channel.
+    pub(crate) fn set_input(&mut self, part: usize, values: &[f32]) {
+        let Buffers { residual, channels, .. } = &mut self.buffers;
+        let buffer = part.checked_sub(1).map_or(residual, |channel| &mut channels[channel]);
+        self.backend.write(values, self.stream.widths[part], buffer);
+    }
+
+    /// Supplies the output of a mixture's experts, for a sublayer that was loaded without them.
+    pub(crate) fn set_routed(&mut self, values: &[f32]) {
+        self.backend.write(values, self.stream.widths[0], &mut self.buffers.update);
+    }
+
+    /// Computes the embeddings of all layers, and clears the channels that later layers write.
+    fn begin_channels(&mut self, scope: &mut PoolScope<'_>, batch: &[SequenceChunk<'_>], rows: usize) -> Result<(), Stopped> {
+        let Self { backend, buffers: Buffers { residual, channels, projected, .. }, .. } = self;
+        let first = self.per_layer.as_ref().map_or(channels.len(), |of| of.plan.first_channel);
+        for (channel, width) in channels[..first].iter_mut().zip(&self.stream.widths[1..]) {
+            backend.write(&vec![0.0; rows * width], *width, channel);
+        }
+        let Some(weights) = &self.per_layer else { return Ok(()) };
+        backend.linear(scope, &weights.projection, residual, projected)?;
+        backend.extended().embed_per_layer(scope, weights, batch, projected)?;
+        let width = self.stream.widths[1 + first];
+        for (layer, channel) in channels[first..].iter_mut().enumerate() {
+            backend.extended().copy_columns(projected, layer * width..(layer + 1) * width, channel);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn run_sublayers(&mut self, scope: &mut PoolScope<'_>, batch: &[SequenceChunk<'_>]) -> Result<(), Stopped> {
+        let Self { backend, buffers, ropes, cache, sublayers, .. } = self;
         let (output_batch, output_rows) = outputs(batch);
-        let (mut batch, last_attention) = (batch, self.sublayers.len().saturating_sub(2));
-        for (index, sublayer) in self.sublayers.iter().enumerate() {
-            backend.norm(scope, &sublayer.norm, residual, normed)?;
-            if let Some(mixture) = &sublayer.mixture {
-                backend.mix_experts(scope, mixture, normed, update)?;
-                backend.add(scope, update, residual)?;
+        // Once the last layer has filled the cache, a token matters only if its logits are needed.
+        let drops_rows = self.head.is_some() && batch.iter().any(|chunk| chunk.outputs < chunk.tokens.len());
+        let last = sublayers.iter().rposition(|sublayer| sublayer.fills_cache).filter(|_| drops_rows);
+        let mut batch = batch;
+        for (index, weights) in sublayers.iter().enumerate() {
+            let mut pass = SublayerPass { backend, scope, buffers, weights, activation: self.activation, batch };
+            pass.begin()?;
+            if let Some((layer, kind)) = &weights.attention {
+                pass.append_kv((layer, &mut ropes[*kind]), cache)?;
+            } else if let Some(layer) = &weights.delta_net {
+                let Buffers { projected, mixed, .. } = pass.buffers;
+                pass.backend.extended().delta_net(pass.scope, (layer, cache), batch, projected, mixed)?;
+            } else {
+                pass.feed_forward()?;
+                pass.finish()?;
                 continue;
             }
-            linear(backend, scope, &sublayer.input, batch, normed, projected)?;
-            if let Some((attention, kind)) = &sublayer.attention {
-                backend.append_kv(
-                    scope,
-                    (attention, &mut ropes[*kind]),
-                    batch,
-                    projected,
-                    cache,
-                )?;
-                // Once the last layer has stored its keys and values, a token matters only if its
-                // logits are needed.
-                if index == last_attention && self.head.is_some() && output_rows.len() < rows {
-                    backend.gather(residual, &output_rows, update);
-                    mem::swap(residual, update);
-                    if output_rows.is_empty() {
-                        return Ok(());
-                    }
-                    backend.gather(projected, &output_rows, mixed);
-                    mem::swap(projected, mixed);
-                    batch = &output_batch;
-                    backend.begin_batch(batch);
+            if last == Some(index) {
+                pass.keep_rows(&output_rows);
+                if output_rows.is_empty() {
+                    return Ok(());
                 }
-                backend.attend(scope, (attention, cache), batch, projected, mixed)?;
-            } else {
-                backend.activate(scope, self.activation, projected, mixed)?;
+                batch = &output_batch;
+                pass.batch = batch;
+                pass.backend.begin_batch(batch);
             }
-            linear(backend, scope, &sublayer.output, batch, mixed, update)?;
-            if let Some(norm) = &sublayer.output_norm {
-                backend.norm(scope, norm, update, normed)?;
-                mem::swap(update, normed);
-            }
-            backend.add(scope, update, residual)?;
+            weights.attention.iter().try_for_each(|(layer, _)| pass.attend(layer, cache))?;
+            pass.project_output()?;
+            pass.finish()?;
         }
         Ok(())
     }
 
     pub(crate) fn hidden_states(&mut self) -> Result<[&[f32]; 2], Stopped> {
-        self.backend.read([&self.buffers.residual, &self.buffers.update])
+        if self.buffers.channels.is_empty() {
+            return self.backend.read([&self.buffers.residual, &self.buffers.update]);
+        }
+        let parts: Result<Vec<_>, _> = (0..self.stream.widths.len()).map(|part| self.output(part)).collect();
+        self.joined = self.stream.join(&parts?);
+        Ok([&self.joined, self.backend.read([&self.buffers.update])?[0]])
+    }
+
+    /// Returns the residual stream, which is part 0, or a channel.
+    pub(crate) fn output(&mut self, part: usize) -> Result<Vec<f32>, Stopped> {
+        let Buffers { residual, channels, .. } = &self.buffers;
+        Ok(self.backend.read([part.checked_sub(1).map_or(residual, |channel| &channels[channel])])?[0].to_vec())
+    }
+
+    /// Returns the last sublayer's output.
+    pub(crate) fn update(&mut self) -> Result<Vec<f32>, Stopped> {
+        Ok(self.backend.read([&self.buffers.update])?[0].to_vec())
     }
 
     pub(crate) fn logits(
@@ -294,29 +329,9 @@ impl<B: Backend> Network<B> {
         self.backend.gather(residual, rows, update);
         self.backend.norm(scope, &head.norm, update, normed)?;
         self.backend.linear(scope, &head.linear, normed, logits)?;
+        head.cap.map_or(Ok(()), |cap| self.backend.extended().soft_cap(scope, cap, logits))?;
         Ok(self.backend.read([logits])?[0])
     }
-}
-
-/// Applies linear layers to all rows, and each adapter to the rows of the chunks that use it.
-fn linear<B: Backend>(
-    backend: &mut B,
-    scope: &mut PoolScope<'_>,
-    weights: &AdaptedLinear<B>,
-    batch: &[SequenceChunk<'_>],
-    x: &B::Buffer,
-    out: &mut B::Buffer,
-) -> Result<(), Stopped> {
-    backend.linear(scope, &weights.base, x, out)?;
-    let mut top = 0;
-    for run in batch.chunk_by(|a, b| a.adapter == b.adapter) {
-        let bottom = top + run.iter().map(|chunk| chunk.tokens.len()).sum::<usize>();
-        for lora in run[0].adapter.iter().flat_map(|adapter| &weights.adapters[adapter.0]) {
-            backend.add_lora(scope, lora, top..bottom, x, out)?;
-        }
-        top = bottom;
-    }
-    Ok(())
 }
 
 /// Returns the batch that consists of the tokens whose logits are needed, and their rows in

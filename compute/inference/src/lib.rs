@@ -16,15 +16,18 @@
 //! output. [`Model::forward`] is the level below the engine.
 
 mod backend;
+mod cache_layout;
 mod cpu;
 mod cpu_attention;
 mod cpu_bidirectional;
+mod cpu_extended;
 mod cuda;
 mod encoder;
 mod encoder_host;
 mod engine;
 mod error;
 mod experts;
+mod extended;
 mod fair_share;
 mod forward;
 mod layers;
@@ -32,16 +35,18 @@ mod logits;
 mod model;
 mod outputs;
 mod page_pool;
+mod recurrent;
 mod request;
 mod sampling;
 mod scheduler;
 mod sequence;
 mod speculation;
 mod stage;
+mod sublayer;
 pub mod units;
 
-pub use backend::{AdapterId, SequenceChunk};
-pub use cpu::kv_cache_bytes;
+pub use backend::{AdapterId, SequenceChunk, StateAccess, StateCheckpoint};
+pub use cache_layout::{kv_cache_bytes, stage_cache_bytes};
 pub use encoder::Encoder;
 pub use engine::InferenceEngine;
 pub use error::InferenceError;

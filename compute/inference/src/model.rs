@@ -1,9 +1,9 @@
 //! A decoder, or a range of its layers, on the device that the caller has chosen.
 
 use crate::{
-    backend::{AdapterId, KvShape, SequenceChunk},
+    backend::{AdapterId, SequenceChunk},
+    cache_layout::KvShape,
     cpu::CpuBackend,
-    cpu_attention::CpuKvPages,
     cuda::CudaBackend,
     error::InferenceError,
     forward::Network,
@@ -79,6 +79,9 @@ impl Model {
             None => DeviceNetwork::Cpu(
                 Network::load(CpuBackend::default(), decoder, files, range)?.into(),
             ),
+            Some(_) if decoder.has_extended_layers() => {
+                return Err(ModelLoadError::Spec("its layers run only on CPUs".to_owned()));
+            }
             Some(gpu) => DeviceNetwork::Cuda(
                 Network::load(CudaBackend::new(gpu), decoder, files, range)?.into(),
             ),
@@ -151,7 +154,17 @@ impl Model {
     /// layers. A GPU's pages are at most this large.
     #[must_use]
     pub fn page_bytes(&self) -> u64 {
-        CpuKvPages::page_bytes(KvShape::new(&self.decoder, self.layers.len()))
+        self.kv_shape().page_bytes()
+    }
+
+    /// Returns the number of pages in a recurrent state of the loaded layers, which is 0 if they have none.
+    #[must_use]
+    pub fn state_pages(&self) -> usize {
+        self.kv_shape().state_pages
+    }
+
+    fn kv_shape(&self) -> KvShape {
+        with_network!(&self.network, |network| network.kv_shape())
     }
 
     /// Checks that the model's GPU has not failed, and repeats its known-answer tests. No result of
@@ -173,7 +186,7 @@ impl Model {
     /// A GPU allocates all memory for these limits now.
     pub(crate) fn prepare(&mut self, limits: &mut EngineLimits) -> Result<usize, InferenceError> {
         let page_bytes = self.page_bytes();
-        let pages = limits.fit(page_bytes, self.decoder.positions)?;
+        let pages = limits.fit(self.kv_shape(), self.decoder.positions)?;
         let (adapter, cache) = (self.adapters.checked_sub(1).map(AdapterId), (pages, page_bytes));
         Ok(with_network!(&mut self.network, |network| network.reserve(limits, adapter, cache))?)
     }
@@ -199,7 +212,7 @@ impl Model {
         with_network!(&mut self.network, |network| network.forward(scope, batch, input))
     }
 
-    /// Returns the residual stream after the last forward pass, and the last sublayer's output
+    /// Returns the residual stream and any channels after the last forward pass, and the last sublayer's output
     /// before it was added to that stream, which cannot be derived from the hidden states. Both have
     /// one row per token, except that the decoder's last layer keeps only each chunk's `outputs`.
     ///

@@ -124,6 +124,13 @@ impl PagePool {
         }
     }
 
+    /// Works like [`PagePool::withdraw`], unless the page has several users.
+    pub(crate) fn withdraw_unless_shared(&mut self, page: usize) {
+        if self.pages[page].users == 1 {
+            self.withdraw(page);
+        }
+    }
+
     /// Removes a user from each page of a sequence. Later pages are released first and therefore
     /// evicted first, since a page is useless without its predecessors.
     pub(crate) fn release(&mut self, pages: &[usize]) {

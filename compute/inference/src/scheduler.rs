@@ -18,6 +18,7 @@
 //! holds pages may have to sit a pass out.
 
 use crate::{
+    cache_layout::KvShape,
     error::InferenceError,
     fair_share::{FairShares, PassSizes},
     page_pool::PagePool,
@@ -36,7 +37,7 @@ pub struct EngineLimits {
     /// The maximum number of tokens from which a token is predicted. The engine lowers it to the
     /// model's context length and to the number of tokens that fit in the KV cache.
     pub context: usize,
-    /// The memory budget of the KV cache. The CPU allocates pages when they are first needed. A GPU
+    /// The memory budget of the KV cache and of any recurrent states. The CPU allocates pages when they are first needed. A GPU
     /// allocates them at once, and takes at most half of its free memory unless one context needs more.
     pub kv_cache_bytes: u64,
     /// The maximum number of requests that run at the same time.
@@ -49,7 +50,7 @@ pub struct EngineLimits {
 
 impl EngineLimits {
     /// Lowers the context to what a model and its KV cache hold, and returns the number of pages.
-    pub(crate) fn fit(&mut self, page_bytes: u64, positions: u32) -> Result<usize, InferenceError> {
+    pub(crate) fn fit(&mut self, shape: KvShape, positions: u32) -> Result<usize, InferenceError> {
         let counts = [
             ("context", self.context),
             ("batch_sequences", self.batch_sequences),
@@ -58,12 +59,13 @@ impl EngineLimits {
         if let Some((name, _)) = counts.into_iter().find(|(_, count)| *count == 0) {
             return Err(InferenceError::ZeroLimit(name));
         }
+        let (page_bytes, states) = (shape.page_bytes(), 2 * shape.state_pages);
         let pages = usize::try_from(self.kv_cache_bytes / page_bytes).unwrap_or(usize::MAX);
-        if pages == 0 {
-            let bytes = self.kv_cache_bytes;
-            return Err(InferenceError::KvCacheTooSmall { bytes, needed: page_bytes });
+        if pages <= states {
+            let (bytes, needed) = (self.kv_cache_bytes, page_bytes * (1 + states as u64));
+            return Err(InferenceError::KvCacheTooSmall { bytes, needed });
         }
-        self.context = self.context.min(positions as usize).min(pages.saturating_mul(PAGE_TOKENS));
+        self.context = self.context.min(positions as usize).min((pages - states).saturating_mul(PAGE_TOKENS));
         Ok(pages)
     }
 }
@@ -77,18 +79,21 @@ pub(crate) struct Scheduler {
     /// The requests that need no forward pass, which the next step reports.
     trivial: Vec<Sequence>,
     pool: PagePool,
+    /// The number of pages in a recurrent state.
+    state_pages: usize,
     sizes: PassSizes,
     pub(crate) speculates: bool,
 }
 
 impl Scheduler {
-    pub(crate) const fn new(limits: EngineLimits, pages: usize, sizes: PassSizes) -> Self {
+    pub(crate) const fn new(limits: EngineLimits, [pages, state_pages]: [usize; 2], sizes: PassSizes) -> Self {
         Self {
             limits,
             running: Vec::new(),
             waiting: VecDeque::new(),
             trivial: Vec::new(),
             pool: PagePool::new(pages),
+            state_pages,
             sizes,
             speculates: true,
         }
@@ -104,7 +109,7 @@ impl Scheduler {
 
     pub(crate) fn cancel(&mut self, id: RequestId) {
         if let Some(index) = self.running.iter().position(|sequence| sequence.id == id) {
-            self.pool.release(&self.running.remove(index).pages);
+            self.running.remove(index).release(&mut self.pool);
         }
         self.waiting.retain(|sequence| sequence.id != id);
         self.trivial.retain(|sequence| sequence.id != id);
@@ -117,7 +122,10 @@ impl Scheduler {
     /// Plans a forward pass. Returns the number of tokens that it processes for each of the first
     /// running sequences, which may be 0. Planning again without running the pass is harmless.
     pub(crate) fn plan(&mut self) -> Vec<usize> {
-        self.running.iter_mut().for_each(Sequence::withdraw_guesses);
+        for sequence in &mut self.running {
+            sequence.withdraw_guesses();
+            sequence.state.cancel_plan(&mut self.pool);
+        }
         let pending = self
             .running
             .iter()
@@ -152,6 +160,11 @@ impl Scheduler {
         if self.speculates {
             self.add_guesses(&mut counts, &mut shares);
         }
+        if self.limits.reuses_prefixes && self.state_pages > 0 {
+            for (sequence, count) in self.running.iter_mut().zip(&counts) {
+                sequence.plan_checkpoints(&mut self.pool, *count);
+            }
+        }
         counts
     }
 
@@ -176,12 +189,16 @@ impl Scheduler {
     /// events.
     pub(crate) fn commit(&mut self, counts: &[usize]) -> Vec<EngineEvent> {
         for (sequence, count) in self.running.iter_mut().zip(counts) {
-            let first_page = sequence.computed / PAGE_TOKENS;
+            let before = sequence.computed;
             sequence.advance(*count);
-            let filled = first_page..sequence.computed / PAGE_TOKENS;
+            let filled = before / PAGE_TOKENS..sequence.computed / PAGE_TOKENS;
+            if sequence.computed > before {
+                sequence.commit_state(&mut self.pool);
+            }
             if matches!(sequence.finish, Some(FinishReason::Failed(_))) {
                 // A NaN spreads to the earlier tokens of its chunk, where it must not fail others.
                 sequence.pages.iter().for_each(|page| self.pool.withdraw(*page));
+                sequence.withdraw_checkpoints(&mut self.pool);
             } else if self.limits.reuses_prefixes {
                 for index in filled {
                     let key = sequence.page_key(index);
@@ -194,7 +211,7 @@ impl Scheduler {
             sequences.retain_mut(|sequence| {
                 let has_ended = sequence.report(&mut events);
                 if has_ended {
-                    self.pool.release(&sequence.pages);
+                    sequence.release(&mut self.pool);
                 }
                 !has_ended
             });
@@ -206,21 +223,28 @@ impl Scheduler {
     /// if necessary. Returns false if the sequence itself was preempted.
     fn grow(&mut self, index: usize) -> bool {
         while let Some(sequence) = self.running.get_mut(index) {
-            if sequence.pages.len() * PAGE_TOKENS >= sequence.input_length() {
+            let lacks_tokens = sequence.pages.len() * PAGE_TOKENS < sequence.input_length();
+            if !lacks_tokens && sequence.state.missing(self.state_pages) == 0 {
                 return true;
             }
-            if let Some(page) = self.pool.allocate() {
-                sequence.pages.push(page);
-            } else {
-                self.preempt(self.running.len() - 1);
+            match self.pool.allocate() {
+                Some(page) if lacks_tokens => sequence.pages.push(page),
+                Some(page) => sequence.state.add_page(page, self.state_pages),
+                None if self.release_checkpoints() => {}
+                None => self.preempt(self.running.len() - 1),
             }
         }
         false
     }
 
+    /// Lets the cache evict the checkpoints of the youngest sequence that keeps any, and returns whether one did.
+    fn release_checkpoints(&mut self) -> bool {
+        self.running.iter_mut().rev().any(|sequence| sequence.state.release_checkpoints(&mut self.pool))
+    }
+
     fn preempt(&mut self, index: usize) {
         let mut sequence = self.running.remove(index);
-        self.pool.release(&std::mem::take(&mut sequence.pages));
+        sequence.release(&mut self.pool);
         sequence.computed = 0;
         self.waiting.push_front(sequence);
     }
@@ -238,8 +262,13 @@ impl Scheduler {
             let counts = self.running_by_tenant();
             let newcomer =
                 self.waiting.iter().find(|sequence| !counts.contains_key(&sequence.tenant));
+            // The running sequences are about to take the pages of their next states.
+            let states = self.running.iter().map(|of| of.state.missing(self.state_pages)).sum::<usize>() + 2 * self.state_pages;
             let lacks_pages = newcomer
-                .is_some_and(|of| of.input_length().div_ceil(PAGE_TOKENS) > self.pool.available());
+                .is_some_and(|of| of.input_length().div_ceil(PAGE_TOKENS) + states > self.pool.available());
+            if lacks_pages && self.release_checkpoints() {
+                continue;
+            }
             let crowded =
                 (0..self.running.len()).max_by_key(|index| counts[&self.running[*index].tenant]);
             match crowded.filter(|index| counts[&self.running[*index].tenant] > 1) {
@@ -266,22 +295,36 @@ impl Scheduler {
             if self.limits.reuses_prefixes { sequence.first_output() / PAGE_TOKENS } else { 0 };
         let mut pages: Vec<usize> =
             (0..reusable).map_while(|index| self.pool.share(&sequence.page_key(index))).collect();
-        let missing = sequence.input_length().div_ceil(PAGE_TOKENS) - pages.len();
         // Waiting one step for a page that this batch fills is cheaper than computing it twice. The
         // choices of one prompt thereby share their prefill.
-        if missing > self.pool.available()
-            || pages.len() < reusable && self.is_being_filled(&mut sequence, pages.len())
-        {
-            self.pool.release(&pages);
+        let mut waits = pages.len() < reusable && self.is_being_filled(&mut sequence, pages.len());
+        if self.state_pages > 0 && !waits {
+            let resumed = sequence.resume(&mut self.pool, pages.len(), self.state_pages);
+            self.pool.release(&pages.split_off(resumed));
+            waits = self.is_being_saved(&mut sequence);
+        }
+        let missing = sequence.input_length().div_ceil(PAGE_TOKENS) - pages.len();
+        let needed = missing + sequence.state.missing(self.state_pages);
+        while !waits && needed > self.pool.available() && self.release_checkpoints() {}
+        sequence.pages = pages;
+        if waits || needed > self.pool.available() {
+            sequence.release(&mut self.pool);
             self.waiting.insert(place, sequence);
             return false;
         }
-        sequence.computed = pages.len() * PAGE_TOKENS;
+        sequence.computed = sequence.pages.len() * PAGE_TOKENS;
         sequence.cached_tokens.get_or_insert(sequence.computed);
-        pages.extend((0..missing).map_while(|_| self.pool.allocate()));
-        sequence.pages = pages;
         self.running.push(sequence);
-        true
+        self.grow(self.running.len() - 1)
+    }
+
+    /// Returns whether a running sequence is about to save the checkpoint at which a waiting one parts from the
+    /// cached tokens.
+    fn is_being_saved(&mut self, sequence: &mut Sequence) -> bool {
+        let position = sequence.parting();
+        let Some(index) = (position / PAGE_TOKENS).checked_sub(1) else { return false };
+        let key = sequence.page_key(index);
+        self.running.iter_mut().any(|other| other.will_save(position) && other.page_key(index) == key)
     }
 
     /// Returns whether a running sequence is about to publish this page of a waiting sequence.

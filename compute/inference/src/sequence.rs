@@ -3,6 +3,8 @@
 use crate::{
     backend::{AdapterId, SequenceChunk},
     logits::ScoredToken,
+    recurrent::RecurrentState,
+    page_pool::PagePool,
     request::{EngineEvent, FinishReason, GenerationRequest, RequestId},
     sampling::{Sampler, SamplerScratch},
     speculation::Speculator,
@@ -28,6 +30,7 @@ pub(crate) struct Sequence {
     /// The number of tokens in the KV cache.
     pub(crate) computed: usize,
     pub(crate) pages: Vec<usize>,
+    pub(crate) state: RecurrentState,
     /// The number of tokens that the prefix cache supplied when the sequence was first admitted.
     pub(crate) cached_tokens: Option<usize>,
     pub(crate) logprobs: Option<u8>,
@@ -60,6 +63,7 @@ impl Sequence {
             speculator: Speculator::new(),
             computed: 0,
             pages: Vec::new(),
+            state: RecurrentState::default(),
             cached_tokens: None,
             logprobs: request.logprobs,
             prompt_scores: request.scores_prompt.then(|| vec![ScoredToken::unscored(prompt[0])]),
@@ -102,6 +106,7 @@ impl Sequence {
             pages: &self.pages,
             adapter: self.adapter,
             outputs: self.outputs(count).len(),
+            state: self.state.access(),
         }
     }
 
@@ -140,14 +145,22 @@ impl Sequence {
     }
 
     /// Records that the next `count` tokens are in the KV cache. Wrong guesses do not count, and their
-    /// entries will be overwritten.
+    /// entries will be overwritten. They spoil a recurrent state, so the next pass then repeats this one's tokens.
     pub(crate) fn advance(&mut self, count: usize) {
         if self.guessed == 0 {
             return self.computed += count;
         }
         self.speculator.learn(self.settled.saturating_sub(self.computed + 2), self.guessed);
-        self.computed = self.settled - 1;
+        if !self.state.exists() || self.settled - 1 == self.computed + count {
+            self.computed = self.settled - 1;
+        }
         self.withdraw_guesses();
+    }
+
+    /// Gives up all pages.
+    pub(crate) fn release(&mut self, pool: &mut PagePool) {
+        pool.release(&std::mem::take(&mut self.pages));
+        self.state.release(pool);
     }
 
     /// Whether the next row of logits of this step is of any use.

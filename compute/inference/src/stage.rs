@@ -34,6 +34,8 @@ pub struct StageEngine {
     thread_pool: ThreadPool,
     limits: EngineLimits,
     pages: usize,
+    /// The number of values in a row of hidden states.
+    width: usize,
     pool: PagePool,
     outputs: OutputSampler,
     sequences: BTreeMap<RequestId, StageSequence>,
@@ -80,6 +82,7 @@ impl StageEngine {
         }
         let pages = model.prepare(&mut limits)?;
         Ok(Self {
+            width: model.decoder().stream_width() as usize,
             model,
             thread_pool,
             limits,
@@ -98,7 +101,8 @@ impl StageEngine {
         &self.model
     }
 
-    /// Returns the number of tokens that the KV cache holds. Each sequence takes whole pages.
+    /// Returns the number of tokens that the KV cache holds. Each sequence takes whole pages, and those
+    /// of two recurrent states if the stage has such layers.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.pages.saturating_mul(PAGE_TOKENS)
@@ -159,7 +163,7 @@ impl StageEngine {
     /// Fails if the values are not whole rows of finite numbers, or if the context or the KV cache
     /// is full.
     pub fn push_hidden(&mut self, id: RequestId, values: &[f32]) -> Result<(), InferenceError> {
-        let (width, is_last) = (self.model.decoder().width as usize, self.is_last());
+        let (width, is_last) = (self.width, self.is_last());
         if self.is_first() || !values.len().is_multiple_of(width) {
             return Err(InferenceError::UnexpectedInput);
         }
@@ -189,6 +193,10 @@ impl StageEngine {
         while entry.sequence.pages.len() * PAGE_TOKENS < total {
             entry.sequence.pages.push(self.pool.allocate().ok_or(InferenceError::KvCacheFull)?);
         }
+        let state_pages = self.model.state_pages();
+        while entry.sequence.state.missing(state_pages) > 0 {
+            entry.sequence.state.add_page(self.pool.allocate().ok_or(InferenceError::KvCacheFull)?, state_pages);
+        }
         entry.received = total;
         if tokens > 0 && !self.ready.contains(&id) {
             self.ready.push_back(id);
@@ -206,9 +214,9 @@ impl StageEngine {
     /// Removes a sequence and frees its pages. Returns the hash of the inner activations of all its
     /// processed tokens, which is that of no bytes in the last stage.
     pub fn remove(&mut self, id: RequestId) -> Option<Hash> {
-        let entry = self.sequences.remove(&id)?;
+        let mut entry = self.sequences.remove(&id)?;
         self.ready.retain(|ready| *ready != id);
-        self.pool.release(&entry.sequence.pages);
+        entry.sequence.release(&mut self.pool);
         Some(entry.witness.finish())
     }
 
@@ -245,8 +253,8 @@ impl StageEngine {
         counts: &BTreeMap<RequestId, usize>,
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let (width, is_first, is_last) =
-            (self.model.decoder().width as usize, self.is_first(), self.is_last());
+        let (width, is_first, is_last) = (self.width, self.is_first(), self.is_last());
+        let residual_width = self.model.decoder().width as usize;
         let planned = self.sequences.iter_mut().filter_map(|(id, of)| Some((of, *counts.get(id)?)));
         let mut batch: Vec<(&mut StageSequence, usize)> = planned.collect();
         let input: Option<Vec<f32>> = (!is_first).then(|| {
@@ -271,14 +279,15 @@ impl StageEngine {
         let [hidden, update] = if is_last { [&[][..]; 2] } else { self.model.hidden_states()? };
         let mut top = 0;
         for (entry, count) in batch {
-            let rows = top..top + count * width;
-            top = rows.end;
+            let [rows, witnessed] = [width, residual_width].map(|width| top * width..(top + count) * width);
+            top += count;
             entry.sequence.computed += count;
+            entry.sequence.state.alternate();
             entry.waiting.drain(..entry.waiting.len().min(rows.len()));
             if is_last {
                 report(&mut entry.sequence, &mut self.events);
             } else {
-                hash_floats(&mut entry.witness, &update[rows.clone()]);
+                hash_floats(&mut entry.witness, &update[witnessed]);
                 let (request, rows) = (entry.sequence.id, hidden[rows].to_vec());
                 self.events.push(StageEvent::Hidden { request, rows });
             }

@@ -8,10 +8,10 @@ pub use crate::{
 };
 
 use crate::{
-    backend::{AdapterId, Backend, SequenceChunk},
+    backend::{AdapterId, Backend, SequenceChunk, StateAccess},
     cpu::{CpuBackend, CpuBuffer},
     error::InferenceError,
-    experts::MixtureScratch,
+    experts::{ExpertGate, MixtureScratch},
     forward::Network,
     layers::LayerLoader,
     logits::ScoredToken,
@@ -21,6 +21,7 @@ use crate::{
 };
 use matrixai_kernels::exact::{InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope};
 use matrixai_model::{
+    experts::ExpertWeights,
     plan::{Plan, TensorId},
     weights::StoredTensor,
 };
@@ -35,8 +36,18 @@ pub struct Sampled {
     pub finish: Option<FinishReason>,
 }
 
-/// Runs a sublayer on the hidden states of a sequence's first tokens, or for a feed-forward
-/// sublayer on any rows. Returns what [`crate::Model::hidden_states`] does.
+/// The inputs of a sublayer, with one row per token.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SublayerInput<'a> {
+    pub residual: &'a [f32],
+    /// The sublayer's channel, if it has one.
+    pub channel: &'a [f32],
+    /// In a mixture, the sum of the experts' outputs.
+    pub routed: &'a [f32],
+}
+
+/// Runs a sublayer on a sequence's first tokens, or a feed-forward sublayer on any rows. `tensors` holds its
+/// unrouted tensors. Returns the residual stream, the sublayer's channel and the sublayer's own output.
 ///
 /// # Errors
 /// Fails if a norm or a bias is not finite, or the throttle cancels the computation.
@@ -44,16 +55,49 @@ pub fn sublayer(
     scope: &mut PoolScope<'_>,
     (plan, tensors): (&Plan, Vec<(TensorId, StoredTensor)>),
     index: usize,
-    x: &[f32],
-) -> Result<[Vec<f32>; 2], InferenceError> {
+    input: SublayerInput<'_>,
+) -> Result<[Vec<f32>; 3], InferenceError> {
     let loaded = Network::of_sublayer(CpuBackend::default(), plan, tensors, index);
     let mut network = loaded.map_err(|_| InferenceError::NotFinite)?;
-    let tokens = &vec![0; x.len() / plan.width()];
-    let pages = &Vec::from_iter(0..tokens.len().div_ceil(PAGE_TOKENS));
-    let chunk =
-        SequenceChunk { tokens, position: 0, pages, adapter: Some(AdapterId(0)), outputs: 0 };
-    network.forward(scope, &[chunk], Some(x))?;
-    Ok(network.hidden_states()?.map(<[f32]>::to_vec))
+    let (tokens, part) = (&vec![0; input.residual.len() / plan.width()], plan.sublayers[index].channel().map(|of| 1 + of));
+    let own = tokens.len().div_ceil(PAGE_TOKENS);
+    let (pages, to) = (&Vec::from_iter(0..own), &Vec::from_iter(own..own + network.kv_shape().state_pages));
+    let state = StateAccess { to, ..StateAccess::default() };
+    let chunk = SequenceChunk { tokens, position: 0, pages, adapter: Some(AdapterId(0)), outputs: 0, state };
+    network.set_input(0, input.residual);
+    part.into_iter().for_each(|part| network.set_input(part, input.channel));
+    network.set_routed(input.routed);
+    network.run_sublayers(scope, &[chunk])?;
+    let channel = part.map(|part| network.output(part)).transpose()?;
+    Ok([network.output(0)?, channel.unwrap_or_default(), network.update()?])
+}
+
+/// Returns the embeddings of all layers in one row per token, given the tokens' embeddings `x` and their rows
+/// of the table. `tensors` holds the projection and the norm.
+///
+/// # Errors
+/// Fails like [`sublayer`].
+///
+/// # Panics
+/// Panics if the decoder has no such embeddings.
+pub fn embed_per_layer(
+    scope: &mut PoolScope<'_>,
+    (plan, mut tensors): (&Plan, Vec<(TensorId, StoredTensor)>),
+    [x, found]: [&[f32]; 2],
+) -> Result<Vec<f32>, InferenceError> {
+    let (per_layer, rows) = (plan.per_layer.expect("a decoder with per-layer embeddings"), x.len() / plan.width());
+    let table = StoredTensor::of_floats(String::new(), vec![rows, per_layer.projection.outputs]);
+    tensors.push((per_layer.table, table.with_values(found)));
+    let mut backend = CpuBackend::default();
+    let weights = LayerLoader::of_tensors(&mut backend, plan, tensors).per_layer_embedding();
+    let weights = weights.ok().flatten().ok_or(InferenceError::NotFinite)?;
+    let (tokens, state) = (&Vec::from_iter(0..rows as u32), StateAccess::default());
+    let batch = [SequenceChunk { tokens, position: 0, pages: &[], adapter: None, outputs: 0, state }];
+    let [mut input, mut projected]: [CpuBuffer; 2] = Default::default();
+    backend.write(x, plan.width(), &mut input);
+    backend.linear(scope, &weights.projection, &input, &mut projected)?;
+    backend.extended().embed_per_layer(scope, &weights, &batch, &mut projected)?;
+    Ok(projected.values.to_vec())
 }
 
 /// Begins a mixture of experts, given its norm and its router. Returns the normalised rows and their routes.
@@ -70,22 +114,14 @@ pub fn route(
     x: &[f32],
 ) -> Result<(Vec<f32>, Vec<ExpertRoute>), InferenceError> {
     let (sublayer, mut backend) = (&plan.sublayers[index], CpuBackend::default());
-    let router =
-        tensors.iter().find(|(id, _)| sublayer.mixture.as_ref().is_some_and(|of| of.router == *id));
-    let (router, settings) = router
-        .map(|(_, router)| router.clone())
-        .zip(plan.decoder.features.experts)
-        .expect("a mixture");
-    let norm = LayerLoader::of_tensors(&mut backend, plan, tensors).norm(sublayer.norm);
+    let mut loader = LayerLoader::of_tensors(&mut backend, plan, tensors);
+    let router = loader.router(sublayer.mixture.as_ref().expect("a mixture"));
+    let (router, norm) = router.ok().zip(loader.norm(sublayer.norm).ok()).ok_or(InferenceError::NotFinite)?;
     let [mut input, mut normed]: [CpuBuffer; 2] = Default::default();
     backend.write(x, plan.width(), &mut input);
-    backend.norm(scope, &norm.map_err(|_| InferenceError::NotFinite)?, &input, &mut normed)?;
-    let normed = backend.read([&normed])?[0].to_vec();
-    let routes = MixtureScratch::default().route(
-        scope,
-        (&router, settings),
-        Matrix::new(&normed, plan.width()),
-    )?;
+    backend.norm(scope, &norm, &input, &mut normed)?;
+    let routes = MixtureScratch::default().route(scope, &router, [input.matrix(), normed.matrix()])?;
+    let normed = normed.values.to_vec();
     Ok((normed, routes))
 }
 
@@ -96,14 +132,15 @@ pub fn route(
 /// Fails if the throttle cancels the computation.
 pub fn add_expert(
     scope: &mut PoolScope<'_>,
-    (plan, matrices): (&Plan, &[StoredTensor; 3]),
+    (plan, tensors): (&Plan, &[StoredTensor]),
     (normed, routes): (&[f32], &[ExpertRoute]),
     sums: &mut [f32],
 ) -> Result<(), InferenceError> {
     let (x, sums) = (Matrix::new(normed, plan.width()), MatrixMut::new(sums, plan.width()));
+    let weights = ExpertWeights::assemble(plan.decoder.features.extensions.mixture, tensors);
     Ok(MixtureScratch::default().add_outputs(
         scope,
-        (|_| matrices, plan.activation()),
+        (|_| &weights, ExpertGate::of(plan)),
         (x, routes),
         sums,
     )?)
@@ -125,6 +162,7 @@ pub fn logits(
     backend.write(x, plan.width(), &mut input);
     backend.norm(scope, &head.norm, &input, &mut normed)?;
     backend.linear(scope, &head.linear, &normed, &mut logits)?;
+    head.cap.map_or(Ok(()), |cap| backend.extended().soft_cap(scope, cap, &mut logits))?;
     Ok(backend.read([&logits])?[0].to_vec())
 }
 

@@ -19,6 +19,7 @@ macro_rules! with_pass {
 mod attention;
 mod costs;
 mod cpu;
+mod extended;
 mod files;
 mod gpu;
 mod initialisation;
@@ -244,7 +245,7 @@ impl Transformer {
     }
 
     /// Moves a model that has taken no step to a device. Its sequences may then have at most the
-    /// spec's number of tokens.
+    /// spec's number of tokens. A model with layers that GPUs lack stays on the CPU.
     ///
     /// # Errors
     /// Fails if the device fails or has too little memory.
@@ -254,7 +255,8 @@ impl Transformer {
             gpu.reserve(&model.plan, &model.store);
         }
         if let Some(state) = &mut model.objective {
-            (state.device, state.sampler) = (device.clone(), None);
+            let device = if model.gpu.is_some() { device.clone() } else { ComputeDevice::Cpu };
+            (state.device, state.sampler) = (device, None);
             // The state records any failure.
             state.load_sampler().ok();
         }
@@ -262,8 +264,8 @@ impl Transformer {
     }
 
     fn without_activations(mut self, device: &ComputeDevice) -> Self {
-        let model =
-            device.gpu().map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
+        let gpu = device.gpu().filter(|_| self.plan.decoder.runs_on_gpu());
+        let model = gpu.map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
         self.gpu = model.map(Box::new);
         self.upload_weights();
         self.upload_reference();
@@ -429,13 +431,24 @@ impl Transformer {
         self.store.to_safetensors(self.trained())
     }
 
-    /// Serialises the whole model as f32, with the LoRA adapters merged into their layers.
+    /// Serialises the whole model as f32, with the LoRA adapters merged into their layers. The tensors of
+    /// a vision or audio tower are included, so that the file still suits the model's configuration.
     #[must_use]
     pub fn to_merged_safetensors(&self) -> Vec<u8> {
+        self.merged(true)
+    }
+
+    /// Works like [`Transformer::to_merged_safetensors`], but leaves out everything besides the decoder.
+    #[must_use]
+    pub fn to_merged_decoder(&self) -> Vec<u8> {
+        self.merged(false)
+    }
+
+    fn merged(&self, with_towers: bool) -> Vec<u8> {
         let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
         let downloaded = self.gpu.as_ref().map(|gpu| self.store.fork(gpu.weights()));
         (downloaded.as_ref().unwrap_or(&self.store))
-            .to_merged_safetensors(&self.plan, &mut thread_pool.scope(&mut Unthrottled))
+            .to_merged_safetensors(&self.plan, with_towers, &mut thread_pool.scope(&mut Unthrottled))
             .expect(UNTHROTTLED)
     }
 

@@ -6,7 +6,7 @@ use crate::{
     error::ModelLoadError,
     file::WeightFile,
     plan::{HEAD_NAME, Linear, Norm, Plan, TensorId},
-    weights::{self, stem},
+    weights::{self, stem_in},
 };
 use std::{collections::BTreeMap, ops::Range};
 
@@ -20,7 +20,8 @@ pub struct FilePiece {
     pub file: usize,
     pub range: Range<usize>,
     /// The layers that need the piece, or none if all of them do. The embedding belongs to the
-    /// first layer, and the output head to the last.
+    /// first layer, and the output head to the last. A tensor that the decoder does not use, such as one
+    /// of a vision tower, belongs to the layer after the last.
     pub layers: Vec<u32>,
 }
 
@@ -34,7 +35,8 @@ pub fn divide(plan: &Plan, files: &[WeightFile]) -> Result<Vec<FilePiece>, Model
     for (file, (contents, mut tensors)) in files.iter().zip(weights::list(files)?).enumerate() {
         tensors.sort_by_key(|tensor| tensor.range().start);
         let tagged = tensors.iter().map(|tensor| {
-            (tensor.range(), users.get(stem(&tensor.name)).cloned().unwrap_or_default())
+            let layers = users.get(stem_in(&plan.decoder, &tensor.name)).cloned();
+            (tensor.range(), layers.unwrap_or_else(|| vec![plan.decoder.layers]))
         });
         let (length, mut end) = (contents.bytes().len(), 0);
         for (range, layers) in tagged.chain([(length..length, Vec::new())]) {
@@ -67,10 +69,10 @@ fn users_by_name(plan: &Plan) -> BTreeMap<&str, Vec<u32>> {
     let mut users: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     let mut add = |layer: u32, ids: [Option<TensorId>; 2]| {
         for id in ids.into_iter().flatten() {
-            users.entry(stem(&plan.tensors[id].name)).or_default().push(layer);
+            users.entry(stem_in(&plan.decoder, &plan.tensors[id].name)).or_default().push(layer);
         }
     };
-    add(0, [Some(plan.embedding), plan.positions]);
+    plan.embedding_tensors().for_each(|id| add(0, [Some(id), None]));
     for (index, sublayer) in (0..).zip(&plan.sublayers) {
         sublayer.tensors().for_each(|id| add(index / 2, [Some(id), None]));
     }
@@ -78,7 +80,7 @@ fn users_by_name(plan: &Plan) -> BTreeMap<&str, Vec<u32>> {
     add(plan.decoder.layers - 1, of_linear(&plan.head));
     if plan.decoder.tied {
         // A file may store a tied matrix under either name, or under both.
-        users.insert(HEAD_NAME, users[stem(&plan.tensors[plan.embedding].name)].clone());
+        users.insert(HEAD_NAME, users[stem_in(&plan.decoder, &plan.tensors[plan.embedding].name)].clone());
     }
     users
 }

@@ -1,14 +1,18 @@
-//! The tensors of a decoder: their names in `transformers` and PEFT, their shapes, their
-//! initialisation, and the layers that use them.
+//! The tensors of a decoder: their shapes, their initialisation, and the layers that use them.
 
-use matrixai_kernels::exact::Activation;
-use matrixai_protocol::language::{
-    Decoder, E12, Family, LanguageSpec, Lora, Projection, TrainingOptions,
+mod builder;
+mod extended;
+
+pub use extended::{
+    DeltaTensors, EmbeddingGate, ExtendedAttention, ExtendedMixer, HeadOrder, LayerEnding,
+    PerLayerEmbedding, SharedKeys, StreamLayout,
 };
+
+use builder::PlanBuilder;
+use matrixai_kernels::exact::Activation;
+use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Lora, TrainingOptions};
 use std::ops::Range;
 
-/// The mean square of randomly initialised weights, which is GPT-2's 0.02².
-const MEAN_SQUARE: f32 = 0.0004;
 pub const HEAD_NAME: &str = "lm_head.weight";
 
 /// The way in which a tensor is initialised before the first training step.
@@ -59,6 +63,8 @@ pub struct Adapter {
     pub rank: usize,
     /// The LoRA adapter's scale, α / rank.
     pub scale: f32,
+    /// The base model's order of heads, if it differs from the adapter's.
+    pub order: Option<HeadOrder>,
 }
 
 /// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise.
@@ -77,14 +83,19 @@ pub struct Norm {
 pub struct Sublayer {
     pub norm: Norm,
     pub input_projections: Vec<Linear>,
-    /// The norms of each head's query and key, which precede RoPE.
+    /// The norms of each head's query and key, which precede RoPE. A `mixer` has its own.
     pub head_norms: Option<[Norm; 2]>,
     pub output_projection: Linear,
     /// The norm between the output projection and the residual stream.
     pub output_norm: Option<Norm>,
+    /// Whether the sublayer mixes tokens, by attention or by a Gated DeltaNet.
     pub is_attention: bool,
-    /// The mixture that the sublayer is. The projections above are then those of its first expert.
+    /// The mixture that the sublayer is. The projections above are then those of its dense branch, and
+    /// are unused if it has none.
     pub mixture: Option<Mixture>,
+    /// The token mixer, in a decoder that has extended layers.
+    pub mixer: Option<ExtendedMixer>,
+    pub ending: LayerEnding,
 }
 
 /// The tensors of a mixture of experts.
@@ -92,8 +103,23 @@ pub struct Sublayer {
 pub struct Mixture {
     /// The matrix that gives each expert a logit.
     pub router: TensorId,
-    /// The gate, up and down matrices of each expert.
-    pub experts: Vec<[TensorId; 3]>,
+    pub router_bias: Option<TensorId>,
+    /// The router's own norm of the residual stream, whose output is divided by √width.
+    pub router_norm: Option<Norm>,
+    /// The factor of each expert's share.
+    pub share_factors: Option<TensorId>,
+    /// The tensors of each expert, from which [`crate::experts::ExpertWeights`] are assembled.
+    pub experts: Vec<Vec<TensorId>>,
+    pub dense: Option<DenseBranch>,
+}
+
+/// The way in which a network that every token passes joins the output of a mixture's experts.
+#[derive(Debug, Clone, Copy)]
+pub enum DenseBranch {
+    /// The network reads the experts' input, and its output is multiplied by the sigmoid of this projection.
+    Gated(Linear),
+    /// These are the norms of the network's input, of its output, and of the experts' output.
+    Normalised([Norm; 3]),
 }
 
 #[derive(Debug, Clone)]
@@ -106,16 +132,14 @@ pub struct Plan {
     pub base_tensors: usize,
     pub embedding: TensorId,
     pub positions: Option<TensorId>,
+    pub per_layer: Option<PerLayerEmbedding>,
+    /// The decoder's `channel_widths`.
+    pub channels: Vec<usize>,
     /// The sublayers, two per transformer block.
     pub sublayers: Vec<Sublayer>,
     pub norm: Norm,
     pub head: Linear,
     pub options: TrainingOptions,
-}
-
-struct PlanBuilder<'a> {
-    decoder: &'a Decoder,
-    tensors: Vec<TensorInfo>,
 }
 
 /// Converts a hyperparameter from units of 10⁻¹² to a floating-point number.
@@ -129,25 +153,63 @@ impl Initialiser {
     }
 }
 
+impl Linear {
+    /// Describes a matrix of outputs × inputs without a bias or an adapter.
+    const fn plain(weight: TensorId, inputs: usize, outputs: usize) -> Self {
+        Self { weight, bias: None, adapter: None, inputs, outputs, is_input_major: false }
+    }
+}
+
+impl Mixture {
+    /// Iterates over the tensors that choose the experts and their shares.
+    pub fn router_tensors(&self) -> impl Iterator<Item = TensorId> {
+        let norm = self.router_norm.map(|norm| norm.weight);
+        [Some(self.router), self.router_bias, norm, self.share_factors].into_iter().flatten()
+    }
+}
+
 impl Sublayer {
-    /// Iterates over all norms of the sublayer.
+    /// Iterates over the norms of the sublayer's input, of plain attention's heads, and of its output.
     pub fn norms(&self) -> impl Iterator<Item = Norm> {
         [self.norm].into_iter().chain(self.head_norms.into_iter().flatten()).chain(self.output_norm)
     }
 
     /// Iterates over the sublayer's tensors, including its adapters.
     pub fn tensors(&self) -> impl Iterator<Item = TensorId> {
+        let routed = self.mixture.iter().flat_map(|of| of.experts.iter().flatten().copied().chain(of.router_tensors()));
+        self.unrouted_tensors().chain(routed)
+    }
+
+    /// Iterates over the sublayer's tensors, apart from those of a router and its experts.
+    pub fn unrouted_tensors(&self) -> impl Iterator<Item = TensorId> {
         let linears = self.input_projections.iter().chain([&self.output_projection]);
-        let of_linears = linears.flat_map(|linear| {
+        let of_linears = linears.filter(|_| self.has_projections()).flat_map(|linear| {
             let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
             [linear.weight].into_iter().chain(linear.bias).chain(adapter)
         });
         let of_norms = self.norms().flat_map(|norm| [norm.weight].into_iter().chain(norm.bias));
-        let of_mixture = self
-            .mixture
-            .iter()
-            .flat_map(|of| of.experts[1..].as_flattened().iter().chain([&of.router]));
-        of_linears.chain(of_norms).chain(of_mixture.copied())
+        let of_branch = match self.mixture.as_ref().and_then(|of| of.dense) {
+            Some(DenseBranch::Gated(gate)) => vec![gate.weight],
+            Some(DenseBranch::Normalised(norms)) => norms.map(|norm| norm.weight).into(),
+            None => Vec::new(),
+        };
+        let of_mixer = self.mixer.iter().flat_map(ExtendedMixer::tensors);
+        of_linears.chain(of_norms).chain(of_branch).chain(of_mixer).chain(self.ending.tensors())
+    }
+
+    /// Returns whether every token passes the sublayer's input and output projections.
+    pub fn has_projections(&self) -> bool {
+        self.mixture.as_ref().is_none_or(|mixture| mixture.dense.is_some())
+    }
+
+    /// Returns the channel that the sublayer reads or writes. It has at most one.
+    pub fn channel(&self) -> Option<usize> {
+        match self.mixer {
+            Some(ExtendedMixer::Attention(attention)) => {
+                attention.shared.map(|(SharedKeys::Reads(channel) | SharedKeys::Writes(channel))| channel)
+            }
+            _ => self.ending.embedding.map(|gate| gate.channel),
+        }
     }
 
     /// Returns the total output width of the sublayer's input projections.
@@ -159,47 +221,37 @@ impl Sublayer {
 impl Plan {
     pub fn new(decoder: &Decoder, lora: Option<&Lora>) -> Self {
         let (width, vocabulary) = (decoder.width as usize, decoder.vocabulary as usize);
+        let model = match decoder.family {
+            Family::Gpt2 => "transformer",
+            Family::Llama if decoder.features.extensions.nested => "model.language_model",
+            Family::Llama => "model",
+        };
         let [embedding, blocks, norm] = match decoder.family {
-            Family::Gpt2 => ["transformer.wte.weight", "transformer.h", "transformer.ln_f"],
-            Family::Llama => ["model.embed_tokens.weight", "model.layers", "model.norm"],
-        };
-        let (mut list, usual) = (
-            PlanBuilder { decoder, tensors: Vec::new() },
-            Initialiser::with_mean_square(MEAN_SQUARE),
-        );
-        let embedding = list.tensor(embedding, &[vocabulary, width], usual);
-        let positions = (decoder.family == Family::Gpt2).then(|| {
-            list.tensor("transformer.wpe.weight", &[decoder.positions as usize, width], usual)
-        });
-        let mut sublayers = Vec::new();
-        for block in 0..decoder.layers {
-            sublayers.extend(
-                [true, false]
-                    .map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)),
-            );
+            Family::Gpt2 => ["wte.weight", "h", "ln_f"],
+            Family::Llama => ["embed_tokens.weight", "layers", "norm"],
         }
-        let norm = list.norm(norm, decoder.width);
-        let weight = if decoder.tied {
-            embedding
-        } else {
-            list.tensor(HEAD_NAME, &[vocabulary, width], usual)
-        };
-        let head = Linear {
-            weight,
-            bias: None,
-            adapter: None,
-            inputs: width,
-            outputs: vocabulary,
-            is_input_major: false,
-        };
-        let own = list.tensors.len();
-        let linears = sublayers.iter_mut().flat_map(|sublayer| {
-            sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection])
-        });
-        for (linear, projection) in linears.zip(decoder.projections().iter().cycle()) {
-            linear.adapter = lora
-                .filter(|lora| lora.targets.contains(projection))
-                .map(|lora| list.adapter(linear, lora));
+        .map(|name| format!("{model}.{name}"));
+        let mut list = PlanBuilder { decoder, tensors: Vec::new(), key_sources: decoder.key_sources() };
+        let embedding = list.matrix(&embedding, &[vocabulary, width]);
+        let positions = (decoder.family == Family::Gpt2)
+            .then(|| list.matrix("transformer.wpe.weight", &[decoder.positions as usize, width]));
+        let (per_layer, mut sublayers) = (list.per_layer_embedding(model), Vec::new());
+        for layer in decoder.all_layers() {
+            let block = format!("{blocks}.{layer}");
+            sublayers.extend([true, false].map(|is_attention| list.sublayer((&block, layer), is_attention)));
+        }
+        let norm = list.norm(&norm, decoder.width);
+        let weight = if decoder.tied { embedding } else { list.matrix(HEAD_NAME, &[vocabulary, width]) };
+        let (head, own) = (Linear::plain(weight, width, vocabulary), list.tensors.len());
+        for (shape, pair) in decoder.layer_shapes(decoder.all_layers()).zip(sublayers.chunks_mut(2)) {
+            let linears = pair.iter_mut().flat_map(|sublayer| {
+                sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection])
+            });
+            for (linear, (projection, _)) in linears.zip(shape.projections) {
+                linear.adapter = lora
+                    .filter(|lora| lora.targets.contains(&projection))
+                    .map(|lora| list.adapter(linear, (projection, shape.mixer), lora));
+            }
         }
         Self {
             decoder: decoder.clone(),
@@ -207,6 +259,8 @@ impl Plan {
             base_tensors: own,
             embedding,
             positions,
+            per_layer,
+            channels: decoder.channel_widths().into_iter().map(|width| width as usize).collect(),
             sublayers,
             norm,
             head,
@@ -223,9 +277,28 @@ impl Plan {
         self.sublayers
             .iter()
             .flat_map(|sublayer| {
-                sublayer.input_projections.iter().chain([&sublayer.output_projection])
+                let gated = sublayer.ending.embedding.iter().flat_map(|of| [&of.gate, &of.projection]);
+                sublayer.input_projections.iter().chain([&sublayer.output_projection]).chain(gated)
             })
             .chain([&self.head])
+            .chain(self.per_layer.iter().map(|of| &of.projection))
+    }
+
+    /// Iterates over the tensors from which the first layer's input is computed.
+    pub fn embedding_tensors(&self) -> impl Iterator<Item = TensorId> {
+        let per_layer = self.per_layer.iter().flat_map(PerLayerEmbedding::tensors);
+        [self.embedding].into_iter().chain(self.positions).chain(per_layer)
+    }
+
+    /// Returns the positions of a range of layers' adapters among all adapters, in tensors and in values.
+    pub fn adapter_ranges(&self, layers: &Range<usize>) -> [Range<usize>; 2] {
+        let before = |layer: usize| {
+            let ids = self.sublayers[..2 * layer].iter().flat_map(Sublayer::unrouted_tensors);
+            let sizes = ids.filter(|id| *id >= self.base_tensors).map(|id| self.tensors[id].range.len());
+            sizes.fold([0, 0], |[tensors, values], size| [tensors + 1, values + size])
+        };
+        let (start, end) = (before(layers.start), before(layers.end));
+        [start[0]..end[0], start[1]..end[1]]
     }
 
     /// Returns for each tensor the stage of the backward pass that completes its gradient. Stage n
@@ -235,7 +308,7 @@ impl Plan {
         for (stage, sublayer) in self.sublayers.iter().rev().enumerate() {
             sublayer.tensors().for_each(|id| stages[id] = stage);
         }
-        for id in self.positions.into_iter().chain([self.embedding]) {
+        for id in self.embedding_tensors() {
             stages[id] = self.sublayers.len();
         }
         stages
@@ -254,182 +327,24 @@ impl Plan {
         }
     }
 
-    /// Returns the factor of the attention scores.
+    /// Returns the factor of the attention scores, for heads of the decoder's width.
     pub fn score_scale(&self) -> f32 {
+        self.score_scale_of(self.decoder.head_width)
+    }
+
+    /// Returns the factor of the attention scores, for heads of this width.
+    pub fn score_scale_of(&self, head_width: u32) -> f32 {
         let width = self.decoder.features.score_width;
-        1.0 / (if width == 0 { self.decoder.head_width } else { width } as f32).sqrt()
+        1.0 / (if width == 0 { head_width } else { width } as f32).sqrt()
+    }
+
+    /// Returns the bound of the soft cap on the logits, if the model has one.
+    pub fn logit_cap(&self) -> Option<f32> {
+        Some(self.decoder.features.extensions.logit_cap_e12).filter(|e12| *e12 > 0).map(|e12| fraction(e12) as f32)
     }
 
     /// Returns the factor of the token embeddings, if the model scales them.
     pub fn embedding_scale(&self) -> Option<f32> {
         self.decoder.features.scaled_embedding.then(|| (self.decoder.width as f32).sqrt())
-    }
-}
-
-impl PlanBuilder<'_> {
-    fn tensor(&mut self, name: &str, shape: &[usize], first: Initialiser) -> TensorId {
-        self.tensors.push(TensorInfo {
-            name: name.into(),
-            shape: shape.into(),
-            range: 0..shape.iter().product(),
-            initialiser: first,
-        });
-        self.tensors.len() - 1
-    }
-
-    fn bias(&mut self, layer: &str, length: usize) -> TensorId {
-        self.tensor(&format!("{layer}.bias"), &[length], Initialiser::Constant(0.0))
-    }
-
-    fn norm(&mut self, name: &str, width: u32) -> Norm {
-        let (width, has_offset) = (width as usize, self.decoder.features.norm_offset);
-        let identity = Initialiser::Constant(if has_offset { 0.0 } else { 1.0 });
-        Norm {
-            has_offset,
-            weight: self.tensor(&format!("{name}.weight"), &[width], identity),
-            bias: (self.decoder.family == Family::Gpt2).then(|| self.bias(name, width)),
-            epsilon: fraction(self.decoder.norm_epsilon_e12) as f32,
-        }
-    }
-
-    fn sublayer(&mut self, block: &str, is_attention: bool) -> Sublayer {
-        use Projection::{Down, Gate, Key, Output, Query, Up, Value};
-        let Decoder { width, ref features, .. } = *self.decoder;
-        if let Some(experts) = features.experts.filter(|_| !is_attention) {
-            return self.mixture(block, experts.count as usize);
-        }
-        let (norm, input_projections, output_projection): (_, &[_], _) =
-            match (self.decoder.family, is_attention) {
-                (Family::Llama, true) if features.fused_projections => (
-                    "input_layernorm",
-                    &[(Query, "self_attn.qkv_proj")],
-                    (Output, "self_attn.o_proj"),
-                ),
-                (Family::Llama, false) if features.fused_projections => (
-                    "post_attention_layernorm",
-                    &[(Up, "mlp.gate_up_proj")],
-                    (Down, "mlp.down_proj"),
-                ),
-                (Family::Gpt2, true) => {
-                    ("ln_1", &[(Query, "attn.c_attn")], (Output, "attn.c_proj"))
-                }
-                (Family::Gpt2, false) => ("ln_2", &[(Up, "mlp.c_fc")], (Down, "mlp.c_proj")),
-                (Family::Llama, true) => (
-                    "input_layernorm",
-                    &[
-                        (Query, "self_attn.q_proj"),
-                        (Key, "self_attn.k_proj"),
-                        (Value, "self_attn.v_proj"),
-                    ],
-                    (Output, "self_attn.o_proj"),
-                ),
-                (Family::Llama, false) => (
-                    "post_attention_layernorm",
-                    &[(Gate, "mlp.gate_proj"), (Up, "mlp.up_proj")],
-                    (Down, "mlp.down_proj"),
-                ),
-            };
-        // With output norms, `post_attention_layernorm` names the norm of the attention's output.
-        let (norm, output_norm) = match (features.output_norms, is_attention) {
-            (false, _) => (norm, None),
-            (true, true) => (norm, Some("post_attention_layernorm")),
-            (true, false) => ("pre_feedforward_layernorm", Some("post_feedforward_layernorm")),
-        };
-        Sublayer {
-            norm: self.norm(&format!("{block}.{norm}"), width),
-            input_projections: input_projections
-                .iter()
-                .map(|&entry| self.linear(block, entry, MEAN_SQUARE))
-                .collect(),
-            head_norms: self.decoder.head_norm_widths().filter(|_| is_attention).map(
-                |[query, key]| {
-                    [("q_norm", query), ("k_norm", key)]
-                        .map(|(name, width)| self.norm(&format!("{block}.self_attn.{name}"), width))
-                },
-            ),
-            // With this scaling, all sublayers together add as much variance to the residual stream
-            // as one would.
-            output_projection: self.linear(
-                block,
-                output_projection,
-                MEAN_SQUARE / (2 * self.decoder.layers) as f32,
-            ),
-            output_norm: output_norm.map(|name| self.norm(&format!("{block}.{name}"), width)),
-            is_attention,
-            mixture: None,
-        }
-    }
-
-    fn mixture(&mut self, block: &str, count: usize) -> Sublayer {
-        let norm = self.norm(&format!("{block}.post_attention_layernorm"), self.decoder.width);
-        let (shape, usual) =
-            ([count, self.decoder.width as usize], Initialiser::with_mean_square(MEAN_SQUARE));
-        let router = self.tensor(&format!("{block}.mlp.gate.weight"), &shape, usual);
-        let projections = [
-            (Projection::Gate, "gate_proj"),
-            (Projection::Up, "up_proj"),
-            (Projection::Down, "down_proj"),
-        ];
-        let expert = |index| {
-            let prefix = format!("{block}.mlp.experts.{index}");
-            projections.map(|projection| self.linear(&prefix, projection, MEAN_SQUARE))
-        };
-        let experts: Vec<[Linear; 3]> = (0..count).map(expert).collect();
-        let [gate, up, down] = experts[0];
-        let experts = experts.iter().map(|linears| linears.map(|linear| linear.weight)).collect();
-        Sublayer {
-            norm,
-            input_projections: vec![gate, up],
-            head_norms: None,
-            output_projection: down,
-            output_norm: None,
-            is_attention: false,
-            mixture: Some(Mixture { router, experts }),
-        }
-    }
-
-    fn linear(
-        &mut self,
-        block: &str,
-        (projection, name): (Projection, &str),
-        mean_square: f32,
-    ) -> Linear {
-        let (inputs, outputs) = self.decoder.dims(projection);
-        let (inputs, outputs, is_input_major) =
-            (inputs as usize, outputs as usize, self.decoder.family == Family::Gpt2);
-        let shape = if is_input_major { [inputs, outputs] } else { [outputs, inputs] };
-        let weight = self.tensor(
-            &format!("{block}.{name}.weight"),
-            &shape,
-            Initialiser::with_mean_square(mean_square),
-        );
-        let bias = self
-            .decoder
-            .biased
-            .contains(&projection)
-            .then(|| self.bias(&format!("{block}.{name}"), outputs));
-        Linear { weight, bias, adapter: None, inputs, outputs, is_input_major }
-    }
-
-    fn adapter(&mut self, linear: &Linear, lora: &Lora) -> Adapter {
-        let layer = format!(
-            "base_model.model.{}",
-            self.tensors[linear.weight].name.trim_end_matches(".weight")
-        );
-        let (rank, bound) = (lora.rank as usize, 1.0 / (linear.inputs as f32).sqrt());
-        Adapter {
-            a: self.tensor(
-                &format!("{layer}.lora_A.weight"),
-                &[rank, linear.inputs],
-                Initialiser::Uniform { bound },
-            ),
-            b: self.tensor(
-                &format!("{layer}.lora_B.weight"),
-                &[linear.outputs, rank],
-                Initialiser::Constant(0.0),
-            ),
-            rank,
-            scale: (fraction(lora.alpha_e12) / f64::from(lora.rank)) as f32,
-        }
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::plan::fraction;
 use matrixai_kernels::exact::InstructionSet;
-use matrixai_protocol::language::AttentionKind;
+use matrixai_protocol::language::{AttentionKind, QueryScaling};
 
 /// The RoPE table of one attention configuration, which grows with the positions in use.
 #[derive(Debug, Clone)]
@@ -20,7 +20,11 @@ impl RopeTable {
     pub fn new(kind: &AttentionKind) -> Self {
         let width = f64::from(kind.rotary_width);
         let periods = (0..kind.rotary_width as usize / 2).map(|pair| {
-            let factor = kind.period_factors_e12.get(pair).map_or(1.0, |e12| fraction(*e12));
+            let factor = match kind.period_factors_e12.get(pair) {
+                Some(0) => f64::INFINITY,
+                Some(e12) => fraction(*e12),
+                None => 1.0,
+            };
             libm::pow(kind.rotary_base as f64, 2.0 * pair as f64 / width) * factor
         });
         Self {
@@ -69,4 +73,11 @@ impl RopeTable {
             }
         }
     }
+}
+
+/// Returns the factor of the queries at a position.
+#[must_use]
+pub fn query_factor(scaling: QueryScaling, position: usize) -> f32 {
+    let periods = position / scaling.period as usize;
+    (1.0 + fraction(scaling.beta_e12) * libm::log(1.0 + periods as f64)) as f32
 }

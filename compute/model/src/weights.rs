@@ -8,6 +8,7 @@ use crate::{
     plan::{HEAD_NAME, Plan, TensorId},
 };
 use matrixai_kernels::exact::{InstructionSet, StoredMatrix, WeightFormat};
+use matrixai_protocol::language::{Decoder, ExpertStorage, MixtureForm};
 use safetensors::{Dtype, tensor::Metadata};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -19,6 +20,10 @@ const TENSORS_MAX: usize = 1 << 19;
 /// frequencies and position ids.
 const BUFFERS: [&str; 4] =
     [".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq", "embeddings.position_ids"];
+/// The beginnings of the names of what a multimodal model has besides its decoder: its vision and audio
+/// towers, their projections, and the layers that predict further tokens.
+const OTHER_MODULES: [&str; 7] =
+    ["vision_tower.", "visual.", "multi_modal_projector.", "audio_tower.", "embed_vision.", "embed_audio.", "mtp."];
 
 /// A tensor as stored in a file.
 #[derive(Debug, Clone)]
@@ -87,9 +92,11 @@ fn match_listed(
     mut all: Vec<StoredTensor>,
     compares_tied_copies: bool,
 ) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
+    let stem = |name| stem_in(&plan.decoder, name);
+    all.retain(|tensor| !is_unused(&plan.decoder, &tensor.name));
     let mut ids: BTreeMap<_, _> =
         wanted.clone().map(|id| (stem(&plan.tensors[id].name), id)).collect();
-    let position_of = |name: &str| all.iter().position(|tensor| stem(&tensor.name) == stem(name));
+    let position_of = |name| all.iter().position(|tensor| stem_in(&plan.decoder, &tensor.name) == stem(name));
     if plan.decoder.tied && wanted.contains(&plan.embedding) {
         // A weight file may store a tied matrix under the name of the embedding, of the output
         // head, or of both.
@@ -106,13 +113,13 @@ fn match_listed(
     let (mut seen, mut found) = (vec![false; plan.tensors.len()], Vec::new());
     for tensor in all {
         let name = quoted(&tensor.name);
-        let Some(&id) = ids.get(stem(&tensor.name)) else {
+        let Some(&id) = ids.get(stem_in(&plan.decoder, &tensor.name)) else {
             return Err(ModelLoadError::Unknown(name));
         };
         if std::mem::replace(&mut seen[id], true) {
             return Err(ModelLoadError::Duplicate(name));
         }
-        if tensor.shape != plan.tensors[id].shape {
+        if !has_shape(&plan.decoder, &tensor, &plan.tensors[id].shape) {
             let found = quoted(&format!("{:?}", tensor.shape));
             return Err(ModelLoadError::Shape {
                 name,
@@ -128,12 +135,60 @@ fn match_listed(
     }
 }
 
+/// Returns whether a tensor can be read as one of this shape. GGUF leaves out dimensions of size 1.
+fn has_shape(decoder: &Decoder, tensor: &StoredTensor, shape: &[usize]) -> bool {
+    let squeezed = |shape: &[usize]| Vec::from_iter(shape.iter().copied().filter(|size| *size != 1));
+    let is_transposed = tensor.name.contains(".experts.")
+        && matches!(decoder.features.extensions.mixture, MixtureForm::Clamped { storage: ExpertStorage::InputMajor, .. });
+    let is_equivalent = decoder.is_extended()
+        && !tensor.name.contains(".experts.")
+        && tensor.shape.last() == shape.last()
+        && squeezed(&tensor.shape) == squeezed(shape);
+    (tensor.shape == shape || is_equivalent) && !(is_transposed && tensor.format.is_quantised())
+}
+
+/// Returns whether a model's files may hold a tensor although the decoder does not use it.
+#[must_use]
+pub fn is_unused(decoder: &Decoder, name: &str) -> bool {
+    if !decoder.is_extended() {
+        return false;
+    }
+    let name = stem_in(decoder, name);
+    let is_shared = || {
+        let (layer, module) = name.strip_prefix("layers.")?.split_once(".self_attn.")?;
+        let layer = layer.parse().ok().filter(|layer| decoder.all_layers().contains(layer))?;
+        decoder.key_source(layer).filter(|_| module.starts_with("k_") || module.starts_with("v_"))
+    };
+    OTHER_MODULES.iter().any(|module| name.starts_with(module)) || is_shared().is_some()
+}
+
 impl StoredTensor {
     /// Describes a tensor of f32 values, which [`StoredTensor::with_bytes`] supplies.
     #[must_use]
     pub fn of_floats(name: String, shape: Vec<usize>) -> Self {
         let (format, file) = (WeightFormat::F32, Vec::new().into());
         Self { name, shape, format, file, range: 0..0, interleaved_head: 0 }
+    }
+
+    /// Returns a tensor in memory that has this tensor's format.
+    pub(crate) fn rearranged(&self, shape: Vec<usize>, bytes: Vec<u8>) -> Self {
+        let (name, format, range) = (format!("{} (rearranged)", self.name), self.format, 0..bytes.len());
+        Self { name, shape, format, file: bytes.into(), range, interleaved_head: 0 }
+    }
+
+    /// Returns a tensor of the same shape in memory, which has these values in f32.
+    #[must_use]
+    pub fn with_values(&self, values: &[f32]) -> Self {
+        let bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
+        Self { format: WeightFormat::F32, ..self.rearranged(self.shape.clone(), bytes) }
+    }
+
+    /// Converts the tensor to f32, whether or not its values are finite.
+    #[must_use]
+    pub fn values(&self) -> Vec<f32> {
+        let mut values = vec![0.0; self.shape.iter().product()];
+        self.widen(&mut values).ok();
+        values
     }
 
     /// Returns a tensor of the same format whose values are `bytes`. A matrix may have fewer rows
@@ -150,7 +205,8 @@ impl StoredTensor {
     /// Returns the size of one row along the last dimension, in bytes.
     #[must_use]
     pub fn row_bytes(&self) -> usize {
-        self.format.row_bytes(self.shape.last().copied().unwrap_or(1)).unwrap_or(1)
+        let columns = self.shape.last().copied().unwrap_or(1);
+        if expert_names::is_mxfp4_part(&self.name) { columns } else { self.format.row_bytes(columns).unwrap_or(1) }
     }
 
     /// Views the tensor as a matrix whose rows run along its last dimension. A bias whose
@@ -182,7 +238,7 @@ impl StoredTensor {
         self.range.clone()
     }
 
-    fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.file.bytes()[self.range.clone()]
     }
 }
@@ -223,11 +279,12 @@ pub fn list_headers(
             .map(|(header, length)| parse_safetensors(header, *length))
             .collect::<Result<_, _>>()?
     };
+    let alternates = listed.iter().flatten().any(|of| expert_names::shows_alternation(&of.name));
     let mut count = 0;
     let mut of_file = |tensors: Vec<StoredTensor>| {
         let mut all = Vec::new();
         for tensor in tensors {
-            let matrices = separate_experts(tensor);
+            let matrices = separate_experts(tensor, alternates);
             count += matrices.len();
             if count > TENSORS_MAX {
                 return Err(ModelLoadError::Spec(format!(
@@ -254,14 +311,15 @@ pub fn header_bytes(beginning: &WeightFile, length: usize) -> Result<usize, Mode
 }
 
 /// Gives a tensor its usual name, and divides a stack of experts into their matrices.
-fn separate_experts(tensor: StoredTensor) -> Vec<StoredTensor> {
-    let Some((names, shape)) = expert_names::of_stack(&tensor.name, &tensor.shape) else {
-        return vec![StoredTensor { name: expert_names::usual(tensor.name), ..tensor }];
+fn separate_experts(tensor: StoredTensor, alternates: bool) -> Vec<StoredTensor> {
+    let tensor = StoredTensor { name: expert_names::usual(tensor.name), ..tensor };
+    let Some((names, shape)) = expert_names::of_stack(&tensor.name, &tensor.shape, alternates) else {
+        return vec![tensor];
     };
     let (start, bytes) = (tensor.range.start, tensor.range.len() / names.len());
     let matrix = |(index, name)| StoredTensor {
         name,
-        shape: shape.to_vec(),
+        shape: shape.clone(),
         file: tensor.file.clone(),
         range: start + index * bytes..start + (index + 1) * bytes,
         ..tensor
@@ -273,6 +331,9 @@ fn parse_gguf(headers: &[(WeightFile, usize)]) -> Result<Vec<Vec<StoredTensor>>,
     let parts: Vec<_> = headers.iter().map(|(header, length)| (header.bytes(), *length)).collect();
     let (contents, mut listed) = (GgufContents::parse(&parts)?, vec![Vec::new(); parts.len()]);
     for (name, tensor) in contents.weights() {
+        if expert_names::is_mxfp4_part(&expert_names::usual(name.clone())) {
+            return Err(ModelLoadError::Unknown(quoted(&name)));
+        }
         listed[tensor.part].push(StoredTensor {
             name,
             shape: tensor.shape.clone(),
@@ -312,11 +373,12 @@ fn parse_safetensors(
     tensors.sort_unstable_by(|a, b| (a.1.data_offsets, &a.0).cmp(&(b.1.data_offsets, &b.0)));
     tensors.retain(|(name, _)| !BUFFERS.iter().any(|ending| name.ends_with(ending)));
     let stored = tensors.into_iter().map(|(name, info)| {
-        let format = match info.dtype {
-            Dtype::F32 => WeightFormat::F32,
-            Dtype::F16 => WeightFormat::F16,
-            Dtype::BF16 => WeightFormat::Bf16,
-            other => {
+        let format = match (info.dtype, expert_names::is_mxfp4_part(&expert_names::usual(name.clone()))) {
+            (Dtype::F32, false) => WeightFormat::F32,
+            (Dtype::F16, false) => WeightFormat::F16,
+            (Dtype::BF16, false) => WeightFormat::Bf16,
+            (Dtype::U8, true) => WeightFormat::Mxfp4,
+            (other, _) => {
                 return Err(ModelLoadError::Dtype {
                     name: quoted(&name),
                     dtype: format!("{other:?}"),
@@ -340,9 +402,10 @@ fn parse_safetensors(
     stored.collect()
 }
 
-/// Strips the name prefixes that depend on which class saved the tensor.
-pub(crate) fn stem(name: &str) -> &str {
-    ["base_model.model.", "transformer.", "model."]
-        .iter()
-        .fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))
+/// Strips the name prefixes that depend on which class saved the tensor. Workers that lack extended decoders
+/// know only the first three.
+pub(crate) fn stem_in<'a>(decoder: &Decoder, name: &'a str) -> &'a str {
+    let prefixes = ["base_model.model.", "transformer.", "model.", "language_model.", "model."];
+    let known = &prefixes[..if decoder.is_extended() { prefixes.len() } else { 3 }];
+    known.iter().fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))
 }

@@ -5,6 +5,7 @@
 //! takes more than a moment belongs in a unit, because the referee runs that code in every round.
 
 mod answer;
+mod channels;
 mod decoder;
 mod encoder;
 mod experts;

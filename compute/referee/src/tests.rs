@@ -4,6 +4,7 @@
 mod answers;
 mod buyer;
 mod encoders;
+mod extended;
 mod large;
 mod models;
 mod objectives;

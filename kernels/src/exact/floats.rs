@@ -35,6 +35,14 @@ impl Floats {
     }
 }
 
+impl From<&[f32]> for Floats {
+    fn from(values: &[f32]) -> Self {
+        let mut buffer = Self::zeros(values.len());
+        buffer.copy_from_slice(values);
+        buffer
+    }
+}
+
 impl Deref for Floats {
     type Target = [f32];
 

@@ -43,6 +43,8 @@ pub struct PagedAttention<'a> {
     pub window: usize,
     /// The factor of the scores.
     pub scale: f32,
+    /// The sink of each query head, which is a score without a value, or none if the layer has no sinks.
+    pub sinks: &'a [f32],
 }
 
 impl PageLayout {
@@ -110,9 +112,14 @@ impl PagedAttention<'_> {
                     );
                 }
             }
+            // A sink takes its share from all weights alike, so it scales the head's output.
+            let mut shares = [1.0; BAND_ROWS];
             for (row, scores) in scores.chunks_exact_mut(pitch).enumerate() {
                 scores[..self.first_seen(position(row)) - origin].fill(f32::NEG_INFINITY);
-                instructions.softmax(scores, position(row) + 1 - origin, self.scale);
+                let (top, total) = instructions.softmax(scores, position(row) + 1 - origin, self.scale);
+                if let Some(sink) = self.sinks.get((band.start + row) % heads) {
+                    shares[row] = total / (total + libm::expf(sink - top));
+                }
             }
 
             // Keys outside the window have the weight +0, so skipping them changes no sum.
@@ -141,7 +148,10 @@ impl PagedAttention<'_> {
                 }
                 instructions.add(totals, sums);
             }
-            for (row, total) in band.clone().zip(totals.chunks_exact(width)) {
+            for ((row, total), share) in band.clone().zip(totals.chunks_exact_mut(width)).zip(shares) {
+                if !self.sinks.is_empty() {
+                    instructions.scale(total, share);
+                }
                 let (token, columns) = place(row);
                 out.row(token)[columns].copy_from_slice(total);
             }

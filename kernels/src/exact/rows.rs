@@ -269,7 +269,7 @@ fn larger<V: Lanes>(top: V, x: V) -> V {
 /// Returns e^x for x ≤ 0, and +0 below −40.
 #[inline(always)]
 #[allow(clippy::excessive_precision)] // the constants as published
-fn exp<V: Lanes>(x: V) -> V {
+pub(super) fn exp<V: Lanes>(x: V) -> V {
     // Adding 1.5 · 2²³ rounds to the nearest even integer, and leaves that in the lowest bits.
     let rounder = V::splat(12_582_912.0);
     let rounded = x * V::splat(std::f32::consts::LOG2_E) + rounder;
@@ -291,7 +291,7 @@ fn exp<V: Lanes>(x: V) -> V {
 }
 
 #[inline(always)]
-fn sigmoid<V: Lanes>(x: V) -> V {
+pub(super) fn sigmoid<V: Lanes>(x: V) -> V {
     let (zero, one) = (V::splat(0.0), V::splat(1.0));
     let e = exp(zero - x.abs());
     x.if_below(zero, e, one) / (one + e)

@@ -168,6 +168,7 @@ impl LanguageSpec {
         let Self { decoder, optimiser, schedule, .. } = self;
         decoder.validate()?;
         require(decoder.features.experts.is_none(), "a mixture of experts cannot be trained")?;
+        require(!decoder.features.extensions.attention_sinks, "attention with sinks cannot be trained")?;
         require(
             self.lora.is_some() || !decoder.is_extended(),
             "only LoRA adapters can be trained for this architecture",

@@ -42,6 +42,7 @@ fn featured() -> Decoder {
         fused_projections: false,
         experts: None,
         joint_head_norms: false,
+        extensions: Default::default(),
         score_width: 20,
         attention_kinds: vec![scaled, AttentionKind::full(0, 2), AttentionKind::full(12, 1000)],
         layer_kinds: vec![2, 1, 0],
@@ -91,8 +92,8 @@ fn check_against_training(decoder: &Decoder) {
     }
 }
 
-fn check_in_precision(base: &WeightFile, decoder: &Decoder, precision: Precision) {
-    let loras = [lora(3, decoder.projections()), lora(16, &[Projection::Up])];
+pub(crate) fn check_in_precision(base: &WeightFile, decoder: &Decoder, precision: Precision) {
+    let loras = [lora(3, &decoder.projections()), lora(16, &[Projection::Up])];
     // Only a training with an adapter can be in int8.
     let second = (precision == Precision::Int8).then_some(&loras[0]);
     let variants = [Some(&loras[0]), second, Some(&loras[1])];
@@ -182,7 +183,7 @@ fn log_probabilities_are_the_log_softmax_of_the_logits() {
 /// Runs two passes over two sequences through stages that end at these layers, and returns the
 /// bits of the logits.
 fn logits_of_stages(decoder: &Decoder, ends: &[usize]) -> Vec<u32> {
-    let (files, lora) = ([random_file(decoder, None)], lora(2, decoder.projections()));
+    let (files, lora) = ([random_file(decoder, None)], lora(2, &decoder.projections()));
     let (mut stages, mut adapter) = (Vec::new(), None);
     for (&start, &end) in [0].iter().chain(ends).zip(ends) {
         let mut model =
@@ -199,6 +200,7 @@ fn logits_of_stages(decoder: &Decoder, ends: &[usize]) -> Vec<u32> {
         pages,
         adapter,
         outputs,
+        state: Default::default(),
     };
     for batch in [
         [chunk(0..79, &[2, 0], adapter, 3), chunk(0..5, &[1], None, 0)],

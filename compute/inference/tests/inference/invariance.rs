@@ -7,7 +7,7 @@ use matrixai_inference::{
 };
 use matrixai_kernels::exact::{InstructionSet, ThreadPool, WeightFormat};
 use matrixai_model::{WeightFile, gguf};
-use matrixai_protocol::{Sha256, language::Projection, philox::Draw};
+use matrixai_protocol::{Sha256, language::{Decoder, Projection}, philox::Draw};
 
 const REQUESTS: usize = 1000;
 /// The number of requests for the portable instruction set, which may have to emulate fused
@@ -15,7 +15,7 @@ const REQUESTS: usize = 1000;
 const PORTABLE_REQUESTS: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
-struct Setting {
+pub(crate) struct Setting {
     sequences: usize,
     batch_tokens: usize,
     threads: usize,
@@ -25,7 +25,7 @@ struct Setting {
 }
 
 /// The settings to compare. Three or five pages force preemption and eviction.
-const SETTINGS: [Setting; 5] = [
+pub(crate) const SETTINGS: [Setting; 5] = [
     Setting {
         sequences: 1,
         batch_tokens: 512,
@@ -103,12 +103,22 @@ fn request(number: usize, adapters: &[Option<AdapterId>]) -> GenerationRequest {
 }
 
 fn answers(file: &WeightFile, simd: InstructionSet, setting: Setting, count: usize) -> Vec<Answer> {
-    let decoder = gguf::decoder(file).unwrap();
-    let mut model = Model::load(&decoder, std::slice::from_ref(file)).unwrap();
-    let [first, second] = [lora(2, &[Projection::Value]), lora(4, &[Projection::Gate])]
-        .map(|lora| model.add_adapter(&lora, &random_file(&decoder, Some(&lora))).unwrap());
+    answers_of((&gguf::decoder(file).unwrap(), file), [Projection::Value, Projection::Gate], simd, setting, count)
+}
+
+/// Answers the first requests with a model and two adapters, each of which has one of the targets.
+pub(crate) fn answers_of(
+    (decoder, file): (&Decoder, &WeightFile),
+    targets: [Projection; 2],
+    simd: InstructionSet,
+    setting: Setting,
+    count: usize,
+) -> Vec<Answer> {
+    let mut model = Model::load(decoder, std::slice::from_ref(file)).unwrap();
+    let [first, second] = [lora(2, &targets[..1]), lora(4, &targets[1..])]
+        .map(|lora| model.add_adapter(&lora, &random_file(decoder, Some(&lora))).unwrap());
     let limits = EngineLimits {
-        kv_cache_bytes: setting.pages * model.page_bytes(),
+        kv_cache_bytes: (setting.pages + setting.pages.min(6) * model.state_pages() as u64) * model.page_bytes(),
         batch_sequences: setting.sequences,
         batch_tokens: setting.batch_tokens,
         reuses_prefixes: setting.reuses_prefixes,
@@ -129,7 +139,7 @@ fn answers(file: &WeightFile, simd: InstructionSet, setting: Setting, count: usi
     transcript.answers.into_values().collect()
 }
 
-fn hash(answers: &[Answer]) -> String {
+pub(crate) fn hash(answers: &[Answer]) -> String {
     let mut hasher = Sha256::new();
     for answer in answers {
         for token in answer.prompt.iter().chain(&answer.tokens) {

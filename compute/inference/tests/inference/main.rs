@@ -6,6 +6,7 @@ mod drafts;
 mod encoder;
 mod encoder_families;
 mod experts;
+mod extended;
 mod invariance;
 mod scheduling;
 mod support;

@@ -167,8 +167,8 @@ impl<'a> PipelineTrainer<'a> {
                 return Err(PipelineError::Duplicate(place.position));
             }
         }
-        let per_layer = self.total.len() / self.layer_count();
-        let total = &mut self.total[layers.start * per_layer..layers.end * per_layer];
+        let before = |layer| self.training_run.language.adapter_parameters(0..layer) as usize;
+        let total = &mut self.total[before(layers.start)..before(layers.end)];
         if sums.len() != total.len() {
             return Err(PipelineError::Length { found: sums.len(), wanted: total.len() });
         }

@@ -11,7 +11,8 @@ use matrixai_kernels::{
         AttentionHead, BLOCK, Floats, HeadGradients, InstructionSet, Matrix, MatrixMut, PoolScope,
     },
 };
-use matrixai_model::{plan::Plan, rope::RopeTable};
+use matrixai_model::{plan::Plan, rope::{RopeTable, query_factor}};
+use matrixai_protocol::language::{Mixer, QueryScaling};
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -20,20 +21,22 @@ use std::{
 
 #[derive(Debug)]
 pub(super) struct Attention {
-    heads: usize,
-    kv_heads: usize,
-    head_dim: usize,
-    score_scale: f32,
-    kinds: Vec<LayerKind>,
+    /// The attention of each kind of layer, or `None` for a kind that has another token mixer.
+    kinds: Vec<Option<LayerAttention>>,
     /// The index into `kinds` of each transformer block.
     layer_kinds: Vec<usize>,
 }
 
-/// The sliding window and the RoPE table that some of a model's layers share.
+/// The heads, the sliding window and the RoPE table that some of a model's layers share.
 #[derive(Debug)]
-struct LayerKind {
+pub(super) struct LayerAttention {
+    heads: usize,
+    kv_heads: usize,
+    head_dim: usize,
+    score_scale: f32,
     window: usize,
-    rope: Option<RopeTable>,
+    rope: RopeTable,
+    query_scaling: Option<QueryScaling>,
 }
 
 /// A sequence's queries, and the keys and values that they see: those of any shared prefix, and its own.
@@ -48,7 +51,7 @@ struct Path<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct KvCache {
     pub(super) tokens: usize,
-    /// The keys and values of each transformer block, with one row per token.
+    /// The keys and values of each transformer block with one row per token, or its recurrent states.
     blocks: Vec<Vec<f32>>,
 }
 
@@ -68,34 +71,37 @@ impl KvCache {
 impl Attention {
     pub(super) fn new(plan: &Plan) -> Self {
         let decoder = &plan.decoder;
-        let [heads, kv_heads, head_dim] =
-            [decoder.heads, decoder.key_heads, decoder.head_width].map(|n| n as usize);
-        let kinds = decoder.attention_kinds().into_iter().map(|kind| LayerKind {
-            window: kind.window as usize,
-            rope: (kind.rotary_width > 0).then(|| RopeTable::new(&kind)),
+        let kinds = decoder.attention_kinds().into_iter().enumerate().map(|(index, kind)| {
+            let Mixer::Attention(heads) = decoder.mixer_of_kind(index) else { return None };
+            Some(LayerAttention {
+                heads: decoder.heads as usize,
+                kv_heads: heads.key_heads as usize,
+                head_dim: heads.head_width as usize,
+                score_scale: plan.score_scale_of(heads.head_width),
+                window: kind.window as usize,
+                rope: RopeTable::new(&kind),
+                query_scaling: decoder.features.extensions.query_scaling,
+            })
         });
-        Self {
-            heads,
-            kv_heads,
-            head_dim,
-            score_scale: plan.score_scale(),
-            kinds: kinds.collect(),
-            layer_kinds: (0..decoder.layers as usize).map(|i| decoder.layer_kind(i)).collect(),
-        }
+        Self { kinds: kinds.collect(), layer_kinds: decoder.all_layers().map(|i| decoder.layer_kind(i)).collect() }
     }
 
-    /// Applies RoPE to the queries and keys of `qkv` in place, and writes the concatenated outputs
-    /// of all heads. With a KV cache, the micro-batch must be a single sequence, whose keys and
-    /// values are appended to the cache.
+    pub(super) fn of_layer(&mut self, layer: usize) -> &mut LayerAttention {
+        self.kinds[self.layer_kinds[layer]].as_mut().expect("the layer has attention")
+    }
+}
+
+impl LayerAttention {
+    /// Writes the concatenated outputs of all heads, from queries and keys that have been rotated. With a KV
+    /// cache, the micro-batch must be a single sequence, whose keys and values are appended to the cache.
     pub(super) fn forward(
-        &mut self,
+        &self,
         scope: &mut PoolScope<'_>,
-        (layer, micro_batch): (usize, &MicroBatch),
-        qkv: &mut [f32],
+        micro_batch: &MicroBatch,
+        qkv: &[f32],
         kv_cache: Option<&mut Vec<f32>>,
         mut out: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        self.apply_rope(scope, (layer, micro_batch), qkv, 1.0)?;
         let kv_cache = kv_cache.map(|kv_cache| {
             let (_, new) = self.split(qkv, 0..micro_batch.rows());
             (0..new.rows()).for_each(|row| kv_cache.extend(new.row(row)));
@@ -115,16 +121,16 @@ impl Attention {
         }
         // The later blocks take longest, so they start first.
         scope.each(tasks.into_iter().rev(), |thread, (path, part, out)| {
-            self.inputs(layer, path, part, &mut Default::default()).forward(thread, out)
+            self.inputs(path, part, &mut Default::default()).forward(thread, out)
         })
     }
 
-    /// Runs the backward pass and writes the gradient of `qkv` before RoPE. `g` is the gradient of
+    /// Runs the backward pass and writes the gradient of `qkv` after RoPE. `g` is the gradient of
     /// `out`.
     pub(super) fn backward(
-        &mut self,
+        &self,
         scope: &mut PoolScope<'_>,
-        (layer, micro_batch): (usize, &MicroBatch),
+        micro_batch: &MicroBatch,
         saved: [&[f32]; 3],
         to: &mut [f32],
     ) -> Result<(), Stopped> {
@@ -141,7 +147,7 @@ impl Attention {
         for rows in plain {
             gradients.push((rows, [queries.take_rows(rows.len()), rest.take_rows(rows.len())]));
         }
-        self.sequences_backward(scope, layer, saved, gradients)?;
+        self.sequences_backward(scope, saved, gradients)?;
         // Each branch has gradients of the prefix's keys and values. Only a few are held at a time,
         // and they are added to the prefix's own in order.
         for branches in branches.chunks(micro_batch.rows().max(ROWS_MAX) / prefix.max(1)) {
@@ -150,7 +156,7 @@ impl Attention {
             let gradients = branches.iter().zip(&mut paths).map(|(rows, path)| {
                 (rows, [queries.take_rows(rows.len()), MatrixMut::new(path, kv_width)])
             });
-            self.sequences_backward(scope, layer, saved, gradients.collect())?;
+            self.sequences_backward(scope, saved, gradients.collect())?;
             for (rows, path) in branches.iter().zip(&paths) {
                 let (shared, own) = path.split_at(prefix * kv_width);
                 for (row, terms) in shared.chunks(kv_width).enumerate() {
@@ -161,7 +167,7 @@ impl Attention {
                 }
             }
         }
-        self.apply_rope(scope, (layer, micro_batch), to, -1.0)
+        Ok(())
     }
 
     /// Writes the gradient of each sequence's queries, and that of the keys and values that it sees,
@@ -169,7 +175,6 @@ impl Attention {
     fn sequences_backward(
         &self,
         scope: &mut PoolScope<'_>,
-        layer: usize,
         [qkv, out, g]: [&[f32]; 3],
         gradients: Vec<(&Range<usize>, [MatrixMut<'_>; 2])>,
     ) -> Result<(), Stopped> {
@@ -200,7 +205,7 @@ impl Attention {
             let [keys, values] = terms.each_mut().map(|all| MatrixMut::new(all, width));
             let ((queries, own), joined) = (self.split(qkv, rows.clone()), &mut Default::default());
             let path = Path { queries, prefix: self.split(qkv, 0..past).1, own };
-            let inputs = self.inputs(layer, path, (head, block), joined);
+            let inputs = self.inputs(path, (head, block), joined);
             inputs.backward(thread, out, g, HeadGradients { queries: to, keys, values })?;
             let mut sums = sums[sum].lock().unwrap_or_else(PoisonError::into_inner);
             sums.add(thread.instructions, turn, terms);
@@ -208,20 +213,24 @@ impl Attention {
         })
     }
 
-    fn apply_rope(
+    /// Applies RoPE to the queries and optionally to the keys in place, and then scales the queries. `sign` is
+    /// 1, or −1 in the backward pass.
+    pub(super) fn rotate(
         &mut self,
         scope: &mut PoolScope<'_>,
-        (layer, micro_batch): (usize, &MicroBatch),
+        micro_batch: &MicroBatch,
         qkv: &mut [f32],
-        sign: f32,
+        (sign, with_keys): (f32, bool),
     ) -> Result<(), Stopped> {
-        let (row_width, head_dim) = (self.row_width(), self.head_dim);
-        let Some(rope) = &mut self.kinds[self.layer_kinds[layer]].rope else { return Ok(()) };
-        rope.extend_to(micro_batch.positions.iter().max().map_or(0, |last| last + 1));
-        let rotated =
-            MatrixMut::new(qkv, row_width).take_columns((self.heads + self.kv_heads) * head_dim);
+        self.rope.extend_to(micro_batch.positions.iter().max().map_or(0, |last| last + 1));
+        let heads = self.heads + usize::from(with_keys) * self.kv_heads;
+        let rotated = MatrixMut::new(qkv, self.row_width()).take_columns(heads * self.head_dim);
         scope.rows([rotated], LIGHT, &|simd, row, [heads]| {
-            rope.rotate(simd, heads, head_dim, micro_batch.positions[row], sign)
+            let position = micro_batch.positions[row];
+            self.rope.rotate(simd, heads, self.head_dim, position, sign);
+            if let Some(scaling) = self.query_scaling {
+                simd.scale(&mut heads[..self.heads * self.head_dim], query_factor(scaling, position));
+            }
         })
     }
 
@@ -236,7 +245,6 @@ impl Attention {
     /// prefix, the keys and the values are copied to `joined`.
     fn inputs<'a>(
         &self,
-        layer: usize,
         Path { queries, prefix, own }: Path<'a>,
         (head, block): (usize, Range<usize>),
         joined: &'a mut [Vec<f32>; 2],
@@ -258,7 +266,7 @@ impl Attention {
             queries: queries.part(block, self.columns(head)),
             keys,
             values,
-            window: self.kinds[self.layer_kinds[layer]].window,
+            window: self.window,
             scale: self.score_scale,
         }
     }

@@ -1,10 +1,13 @@
 //! The layers of a model on the CPU, over the rows of several sequences at once.
 
+mod delta_net;
+mod extended;
 mod linear;
 
 use super::{
     attention::{Attention, KvCache},
     costs::{HEAVY, LIGHT},
+    extended::ExtendedLayers,
     layers::{Columns, Layers, Normalised},
     micro_batch::MicroBatch,
     store::ParameterStore,
@@ -29,6 +32,8 @@ pub(super) struct CpuScratch {
     /// The gradient of a LoRA adapter's inner activations.
     low_rank: Floats,
     quantised: ProjectionScratch,
+    /// The intermediate results of extended layers.
+    extended: [Floats; 2],
 }
 
 /// The resources that every layer uses: threads, parameters, gradients and scratch buffers.
@@ -48,6 +53,10 @@ pub(super) struct CpuLayers<'a> {
 
 impl Layers for CpuLayers<'_> {
     type Buffer = Floats;
+
+    fn extended(&mut self) -> &mut dyn ExtendedLayers<Floats> {
+        self
+    }
 
     fn fit(&mut self, buffer: &mut Floats, length: usize) {
         buffer.fit(length);
@@ -216,20 +225,7 @@ impl Layers for CpuLayers<'_> {
         saved: &mut Normalised<Floats>,
     ) -> Result<(), Stopped> {
         let (weight, x) = (&*norm_weight(self.store, norm), part_mut(x, columns));
-        let (rows, columns, width) = (x.rows(), x.columns(), weight.len());
-        let buffers = [
-            x,
-            shaped(&mut self.scratch.rows, rows, width),
-            shaped(&mut saved.unit, rows, columns),
-            shaped(&mut saved.factors, rows, columns / width),
-        ];
-        self.scope.rows(buffers, 2 * LIGHT, &|simd, _, [x, input, unit, factors]| {
-            for ((x, unit), factor) in x.chunks_mut(width).zip(unit.chunks_mut(width)).zip(factors)
-            {
-                input.copy_from_slice(x);
-                *factor = simd.norm(input, weight, false, norm.epsilon, unit, x);
-            }
-        })
+        self.norm_heads((weight, norm.epsilon), x, saved)
     }
 
     fn norm_in_place_backward(
@@ -240,15 +236,9 @@ impl Layers for CpuLayers<'_> {
         ends: &[usize],
     ) -> Result<(), Stopped> {
         let weight = &*norm_weight(self.store, norm);
-        let (width, unit) = (weight.len(), Matrix::new(&saved.unit, columns.range.len()));
-        let factors = Matrix::new(&saved.factors, unit.columns() / width);
+        let unit = Matrix::new(&saved.unit, columns.range.len());
         self.add_column_sums(norm.weight, part(g, columns.clone()), Some(unit), ends)?;
-        self.scope.rows([part_mut(g, columns)], 2 * LIGHT, &|simd, row, [g]| {
-            let heads = g.chunks_mut(width).zip(unit.row(row).chunks(width));
-            for ((g, unit), factor) in heads.zip(factors.row(row)) {
-                simd.norm_backward(g, weight, false, unit, *factor);
-            }
-        })
+        self.norm_heads_backward(weight, saved, part_mut(g, columns))
     }
 
     fn attend(
@@ -260,16 +250,20 @@ impl Layers for CpuLayers<'_> {
         let width = out.len() / micro_batch.rows();
         let (kv_cache, out) =
             (self.kv_cache.as_mut().map(|all| all.block(block)), MatrixMut::new(out, width));
-        self.attention.forward(&mut self.scope, (block, micro_batch), qkv, kv_cache, out)
+        let attention = self.attention.of_layer(block);
+        attention.rotate(&mut self.scope, micro_batch, qkv, (1.0, true))?;
+        attention.forward(&mut self.scope, micro_batch, qkv, kv_cache, out)
     }
 
     fn attend_backward(
         &mut self,
-        block: (usize, &MicroBatch),
+        (block, micro_batch): (usize, &MicroBatch),
         [qkv, out, g]: [&Floats; 3],
         to: &mut Floats,
     ) -> Result<(), Stopped> {
-        self.attention.backward(&mut self.scope, block, [qkv, out, g], to.fit(qkv.len()))
+        let attention = self.attention.of_layer(block);
+        attention.backward(&mut self.scope, micro_batch, [qkv, out, g], to.fit(qkv.len()))?;
+        attention.rotate(&mut self.scope, micro_batch, to, (-1.0, true))
     }
 
     fn activate(
@@ -307,13 +301,18 @@ impl Layers for CpuLayers<'_> {
         losses: &mut [f32],
     ) -> Result<(), Stopped> {
         let matrices = [MatrixMut::new(logits, pitch), MatrixMut::new(losses, 1)];
+        let cap = self.plan.logit_cap().filter(|_| shares.is_some());
         self.scope.rows(matrices, HEAVY, &|simd, row, [logits, loss]| {
             let target = targets[row].1 as usize;
             let wanted = logits[..range.end][target];
+            let capped = cap.map(|cap| (logits[..range.end].to_vec(), cap));
             loss[0] = token_loss(simd.softmax(logits, range.end, 1.0), wanted);
             if let Some(shares) = shares {
                 logits[target] -= 1.0;
                 simd.scale(logits, shares[row]);
+            }
+            if let Some((capped, cap)) = capped {
+                simd.soft_cap_backward(logits, &capped, cap);
             }
         })
     }
@@ -327,6 +326,35 @@ impl Layers for CpuLayers<'_> {
 }
 
 impl CpuLayers<'_> {
+    /// Applies RMSNorm with this weight and epsilon to each head of `x` in place.
+    fn norm_heads(&mut self, (weight, epsilon): (&[f32], f32), x: MatrixMut<'_>, saved: &mut Normalised<Floats>) -> Result<(), Stopped> {
+        let (rows, columns, width) = (x.rows(), x.columns(), weight.len());
+        let buffers = [
+            x,
+            shaped(&mut self.scratch.rows, rows, width),
+            shaped(&mut saved.unit, rows, columns),
+            shaped(&mut saved.factors, rows, columns / width),
+        ];
+        self.scope.rows(buffers, 2 * LIGHT, &|simd, _, [x, input, unit, factors]| {
+            for ((x, unit), factor) in x.chunks_mut(width).zip(unit.chunks_mut(width)).zip(factors)
+            {
+                input.copy_from_slice(x);
+                *factor = simd.norm(input, weight, false, epsilon, unit, x);
+            }
+        })
+    }
+
+    fn norm_heads_backward(&mut self, weight: &[f32], saved: &Normalised<Floats>, g: MatrixMut<'_>) -> Result<(), Stopped> {
+        let (width, unit) = (weight.len(), Matrix::new(&saved.unit, g.columns()));
+        let factors = Matrix::new(&saved.factors, unit.columns() / width);
+        self.scope.rows([g], 2 * LIGHT, &|simd, row, [g]| {
+            let heads = g.chunks_mut(width).zip(unit.row(row).chunks(width));
+            for ((g, unit), factor) in heads.zip(factors.row(row)) {
+                simd.norm_backward(g, weight, false, unit, *factor);
+            }
+        })
+    }
+
     fn add_matrix(&mut self, to: &mut [f32], x: Matrix<'_>) -> Result<(), Stopped> {
         self.scope.rows([MatrixMut::new(to, x.columns())], LIGHT, &|simd, row, [to]| {
             simd.add(to, x.row(row))

@@ -1,7 +1,7 @@
 //! The interface between the forward and backward passes and the device that holds their tensors.
 //! Every operation covers all rows of a micro-batch, and gives the same bits on every device.
 
-use super::micro_batch::MicroBatch;
+use super::{extended::ExtendedLayers, micro_batch::MicroBatch};
 use matrixai_kernels::{Stopped, exact::Activation};
 use matrixai_model::plan::{Linear, Norm};
 use std::{fmt::Debug, ops::Range};
@@ -28,6 +28,14 @@ pub(super) struct Normalised<B> {
 pub(super) trait Layers {
     /// A row-major matrix of activations with one row per token.
     type Buffer: Debug + Default;
+
+    /// Returns the operations of extended layers.
+    ///
+    /// # Panics
+    /// Panics if the device lacks them.
+    fn extended(&mut self) -> &mut dyn ExtendedLayers<Self::Buffer> {
+        unreachable!("a model with extended layers stays on the CPU")
+    }
 
     /// Sets a buffer's length. The contents are then arbitrary.
     fn fit(&mut self, buffer: &mut Self::Buffer, length: usize);
@@ -170,7 +178,7 @@ pub(super) trait Layers {
     fn gather(&mut self, targets: &[(usize, u32)], x: &Self::Buffer, to: &mut Self::Buffer);
 
     /// Writes the loss of each row. If `shares` are given, each row's logits are replaced with the
-    /// gradient of its share times its loss. The pitch must be a multiple of 16.
+    /// gradient of its share times its loss, before any soft cap. The pitch must be a multiple of 16.
     fn cross_entropy(
         &mut self,
         targets: &[(usize, u32)],

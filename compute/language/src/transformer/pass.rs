@@ -4,6 +4,7 @@
 mod partial;
 
 use super::{
+    extended::{Channels, ExtendedActivations},
     layers::{Columns, Layers, Normalised},
     micro_batch::{MicroBatch, ROWS_MAX},
 };
@@ -20,6 +21,7 @@ pub(super) type OnStage<'a, L> = dyn FnMut(usize, &mut L) -> Result<(), Stopped>
 pub(super) struct Activations<B> {
     /// The residual stream, or its gradient during the backward pass.
     residual: B,
+    pub(super) channels: Channels,
     /// A buffer as wide as the residual stream, which holds a sublayer's output or the gradient of
     /// a norm's output.
     side: B,
@@ -49,8 +51,9 @@ struct SavedActivations<B> {
     mixed: B,
     output_norm: Normalised<B>,
     /// The low-rank activations of the LoRA adapters.
-    low_rank_inputs: [B; 3],
+    low_rank_inputs: [B; 4],
     low_rank_output: B,
+    extended: ExtendedActivations,
 }
 
 /// A norm's output, and the activations saved for its backward pass.
@@ -150,9 +153,29 @@ impl<L: Layers> Pass<'_, L> {
         saves_activations: bool,
     ) -> Result<(), Stopped> {
         self.layers.begin(micro_batch);
-        self.layers.embed(micro_batch, &mut self.buffers.residual)?;
+        self.embed(micro_batch)?;
         self.sublayers_forward(micro_batch, 0..self.plan.sublayers.len(), saves_activations)?;
         self.final_norm()
+    }
+
+    /// Starts the residual stream and the channels.
+    fn embed(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
+        let Self { plan, layers, buffers: Activations { residual, channels, .. } } = self;
+        layers.embed(micro_batch, residual)?;
+        channels.values = Channels::zeros(&plan.channels, micro_batch.rows());
+        plan.per_layer.map_or(Ok(()), |_| layers.extended().embed_per_layer(&micro_batch.ids, residual, channels))
+    }
+
+    /// Computes a sublayer into an entry of `saved`, and advances the residual stream.
+    fn apply_sublayer(&mut self, micro_batch: &MicroBatch, (index, slot): (usize, usize)) -> Result<(), Stopped> {
+        self.sublayer_activations(micro_batch, (index, slot), true)?;
+        let Self { plan, layers, buffers: Activations { residual, channels, side, saved, .. } } = self;
+        layers.add(side, residual)?;
+        let ending = &plan.sublayers[index].ending;
+        if ending.is_empty() {
+            return Ok(());
+        }
+        layers.extended().end_layer(ending, residual, (&mut saved[slot].extended, channels))
     }
 
     /// Adds the outputs of a range of sublayers to the residual stream.
@@ -169,8 +192,7 @@ impl<L: Layers> Pass<'_, L> {
                 self.layers.copy(residual, &mut layer_inputs[index / 2]);
             }
             let slot = self.slot(index, saves_activations);
-            self.sublayer_activations(micro_batch, (index, slot), true)?;
-            self.layers.add(&self.buffers.side, &mut self.buffers.residual)?;
+            self.apply_sublayer(micro_batch, (index, slot))?;
         }
         Ok(())
     }
@@ -207,7 +229,10 @@ impl<L: Layers> Pass<'_, L> {
             layers.norm_in_place(norm, (&mut saved.projected, columns), normalised)?;
         }
         layers.fit(&mut saved.mixed, rows * output.inputs);
-        if sublayer.is_attention {
+        if let Some(mixer) = &sublayer.mixer {
+            let kept = (&mut saved.extended, &mut buffers.channels);
+            layers.extended().mix((mixer, index / 2, micro_batch), &saved.projected, kept, &mut saved.mixed)?;
+        } else if sublayer.is_attention {
             layers.attend((index / 2, micro_batch), &mut saved.projected, &mut saved.mixed)?;
         } else {
             let x = (&saved.projected, projected_width);
@@ -229,9 +254,12 @@ impl<L: Layers> Pass<'_, L> {
     /// Computes a layer's activations again from its input. The gradient in `residual` is kept.
     fn recompute(&mut self, micro_batch: &MicroBatch, layer: usize) -> Result<(), Stopped> {
         std::mem::swap(&mut self.buffers.residual, &mut self.buffers.layer_inputs[layer]);
-        self.sublayer_activations(micro_batch, (2 * layer, 0), true)?;
-        self.layers.add(&self.buffers.side, &mut self.buffers.residual)?;
-        self.sublayer_activations(micro_batch, (2 * layer + 1, 1), false)?;
+        self.apply_sublayer(micro_batch, (2 * layer, 0))?;
+        if self.plan.sublayers[2 * layer + 1].ending.embedding.is_some() {
+            self.apply_sublayer(micro_batch, (2 * layer + 1, 1))?;
+        } else {
+            self.sublayer_activations(micro_batch, (2 * layer + 1, 1), false)?;
+        }
         std::mem::swap(&mut self.buffers.residual, &mut self.buffers.layer_inputs[layer]);
         Ok(())
     }
@@ -293,12 +321,15 @@ impl<L: Layers> Pass<'_, L> {
 
     /// Computes the logits of the rows that have these targets, and returns their columns.
     fn head_logits(&mut self, targets: &[(usize, u32)], pitch: usize) -> Result<Columns, Stopped> {
-        let Self { plan: Plan { head, .. }, layers, buffers } = self;
+        let (cap, Self { plan: Plan { head, .. }, layers, buffers }) = (self.plan.logit_cap(), self);
         let columns = Columns { pitch, range: 0..head.outputs };
         layers.gather(targets, &buffers.final_norm.y, &mut buffers.loss_rows);
         layers.fit(&mut buffers.logits, targets.len() * pitch);
         let logits = (&mut buffers.logits, columns.clone());
         layers.project(&[*head], &buffers.loss_rows, logits)?;
+        if let Some(cap) = cap {
+            layers.extended().cap_logits(cap, (&mut buffers.logits, columns.clone()))?;
+        }
         Ok(columns)
     }
 
@@ -316,6 +347,7 @@ impl<L: Layers> Pass<'_, L> {
     /// Starts the gradient of the residual stream from that of the final norm's output.
     fn final_norm_backward(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
         let Self { plan, layers, buffers, .. } = self;
+        buffers.channels.gradients = Channels::zeros(&plan.channels, micro_batch.rows());
         // −0 is the additive identity that preserves every bit, including the sign of a zero.
         layers.fill(&mut buffers.residual, -0.0);
         layers.norm_backward(
@@ -343,6 +375,9 @@ impl<L: Layers> Pass<'_, L> {
             }
             let (slot, Self { plan, layers, buffers }) = (self.slot(index, true), &mut *self);
             let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[slot]);
+            if !sublayer.ending.is_empty() {
+                layers.extended().end_layer_backward((&sublayer.ending, ends), &mut buffers.residual, &mut saved.extended)?;
+            }
             let g = if let Some(norm) = &sublayer.output_norm {
                 layers.copy(&buffers.residual, &mut buffers.side);
                 let g = (&mut buffers.side, all.clone());
@@ -359,7 +394,12 @@ impl<L: Layers> Pass<'_, L> {
                 ends,
                 dx,
             )?;
-            let projected = if sublayer.is_attention {
+            let projected = if let Some(mixer) = &sublayer.mixer {
+                let passed = ([&saved.projected, &saved.mixed], &mut buffers.mixed);
+                let kept = (&saved.extended, &mut buffers.channels);
+                layers.extended().mix_backward((mixer, index / 2, micro_batch), passed, kept, &mut buffers.projected)?;
+                &buffers.projected
+            } else if sublayer.is_attention {
                 let inputs = [&saved.projected, &saved.mixed, &buffers.mixed];
                 layers.attend_backward((index / 2, micro_batch), inputs, &mut buffers.projected)?;
                 let head_norms = sublayer.head_norms.iter().flatten().zip(&saved.head_norms);

@@ -4,7 +4,7 @@
 
 use super::{costs::HEAVY, cpu::token_loss, micro_batch::ROWS_MAX};
 use crate::objective::{Completion, ObjectiveExample};
-use matrixai_inference::{AdapterId, Model, SequenceChunk};
+use matrixai_inference::{AdapterId, Model, SequenceChunk, StateAccess};
 use matrixai_kernels::{
     Stopped,
     exact::{Floats, InstructionSet, PAGE_TOKENS, PoolScope},
@@ -42,6 +42,8 @@ struct Sequence<'a> {
     /// The completion's number in its group.
     number: u32,
     pages: Vec<usize>,
+    /// The pages of the current recurrent state and of the next one.
+    states: [Vec<usize>; 2],
     completion: Completion,
 }
 
@@ -90,7 +92,7 @@ impl Sampler {
         let (count, mut pages) = (count as usize, 0);
         let fitting = prompts.iter().take(SEQUENCES_MAX / count).take_while(|prompt| {
             let (shared, own) = self.pages_of(prompt.example.prompt());
-            pages += shared + count * own;
+            pages += shared + count * (own + 2 * self.model.state_pages());
             pages <= self.pages
         });
         fitting.count().max(1)
@@ -120,6 +122,7 @@ impl Sampler {
                     seed,
                     number,
                     pages,
+                    states: [(); 2].map(|()| free.by_ref().take(self.model.state_pages()).collect()),
                     completion: Completion::default(),
                 });
             }
@@ -136,12 +139,13 @@ impl Sampler {
             if running.is_empty() {
                 return Ok(sequences.into_iter().map(|sequence| sequence.completion).collect());
             }
-            let chunks = running.iter().map(|Sequence { prompt, pages, completion, .. }| {
+            let chunks = running.iter().map(|Sequence { prompt, pages, states, completion, .. }| {
                 let done = completion.ids.len() - 1;
                 let (tokens, position) = (&completion.ids[done..], prompt.len() + done);
-                SequenceChunk { tokens, position, pages, adapter, outputs: 1 }
+                SequenceChunk { tokens, position, pages, adapter, outputs: 1, state: access(states) }
             });
             self.model.forward(scope, &chunks.collect::<Vec<_>>(), None)?;
+            running.iter_mut().for_each(|sequence| sequence.states.reverse());
             let logits = self.model.logits(scope, &Vec::from_iter(0..running.len()))?;
             let rows = logits.chunks(logits.len() / running.len());
             extend(scope, running.iter_mut().map(|sequence| &mut **sequence).zip(rows))?;
@@ -154,25 +158,33 @@ impl Sampler {
         scope: &mut PoolScope<'_>,
         group: &mut [Sequence<'_>],
     ) -> Result<(), Stopped> {
-        let (Sequence { prompt, pages, .. }, adapter) =
-            (&group[0], self.adapter.as_ref().map(|(_, id)| *id));
+        let Some((Sequence { prompt, pages, states, .. }, others)) = group.split_first_mut() else { return Ok(()) };
+        let adapter = self.adapter.as_ref().map(|(_, id)| *id);
         for (tokens, position) in prompt.chunks(ROWS_MAX).zip((0..).step_by(ROWS_MAX)) {
             let outputs = usize::from(position + tokens.len() == prompt.len());
             self.model.forward(
                 scope,
-                &[SequenceChunk { tokens, position, pages, adapter, outputs }],
+                &[SequenceChunk { tokens, position, pages, adapter, outputs, state: access(states) }],
                 None,
             )?;
+            states.reverse();
+        }
+        for (from, to) in others.iter().flat_map(|other| states[0].iter().zip(&other.states[0])) {
+            self.model.copy_page(*from, *to);
         }
         if !prompt.len().is_multiple_of(PAGE_TOKENS) {
             let partial = prompt.len() / PAGE_TOKENS;
-            group[1..]
+            others
                 .iter()
                 .for_each(|other| self.model.copy_page(pages[partial], other.pages[partial]));
         }
         let logits = self.model.logits(scope, &[0])?;
         extend(scope, group.iter_mut().map(|sequence| (sequence, logits)))
     }
+}
+
+fn access([from, to]: &[Vec<usize>; 2]) -> StateAccess<'_> {
+    StateAccess { from, to, checkpoints: &[] }
 }
 
 /// Appends a token to each sequence, given its logits.

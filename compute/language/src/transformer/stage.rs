@@ -66,14 +66,14 @@ impl GradientWork for StageWork<'_> {
         let Self { input: (micro_batch, hidden), layers, start, place } = self;
         let mut witness = pass.layers_forward((micro_batch, hidden), layers, true)?;
         let loss = if let BackwardStart::Gradient(gradient) = start {
-            pass.set_residual(gradient);
+            pass.set_stream_gradient(gradient);
             None
         } else {
             let share = 1.0 / place.loss_tokens as f32;
             Some(pass.output_loss(micro_batch, Some(share), &mut witness)?)
         };
         pass.layers_backward(micro_batch, layers, on_stage)?;
-        let gradient = if hidden.is_some() { pass.residual()? } else { Vec::new() };
+        let gradient = if hidden.is_some() { pass.stream(true)? } else { Vec::new() };
         Ok((gradient, loss, witness))
     }
 }
@@ -108,8 +108,7 @@ impl Stage {
             &mut thread_pool.scope(&mut Unthrottled),
         )?;
         let mut model = Transformer::assemble(spec, plan, store, thread_pool);
-        // All layers have adapters of the same size.
-        model.rounder.offset = model.parameters() / layers.len() * layers.start;
+        model.rounder.offset = model.plan.adapter_ranges(&layers)[1].start;
         Ok(Self { model, layers, step: None })
     }
 
@@ -175,7 +174,7 @@ impl Stage {
         let (micro_batch, hidden) = self.micro_batch(input)?;
         with_pass!(self.model, throttle, |pass| {
             let witness = pass.layers_forward((&micro_batch, hidden), &self.layers, false)?;
-            Ok(ForwardOutput { hidden: pass.residual()?, witness: witness.finish() })
+            Ok(ForwardOutput { hidden: pass.stream(false)?, witness: witness.finish() })
         })
     }
 
@@ -219,7 +218,7 @@ impl Stage {
             BackwardStart::Targets(targets) => self.add_targets(&mut micro_batch, targets)?,
             BackwardStart::Gradient(gradient) => {
                 require(!self.is_last(), "the last stage needs targets instead of a gradient")?;
-                let wanted = micro_batch.rows() * self.model.plan.width();
+                let wanted = micro_batch.rows() * self.model.plan.stream().width();
                 check_length("incoming gradients", gradient.len(), wanted)?;
             }
         }
@@ -240,7 +239,7 @@ impl Stage {
         input: StageInput<'a>,
     ) -> Result<(MicroBatch, Option<&'a [f32]>), StageError> {
         self.step.ok_or(StageError::NoAdapter)?;
-        let (mut micro_batch, width) = (MicroBatch::default(), self.model.plan.width());
+        let (mut micro_batch, width) = (MicroBatch::default(), self.model.plan.stream().width());
         match input {
             StageInput::Tokens(ids) => {
                 require(self.layers.start == 0, "only the first stage takes token ids")?;
@@ -296,11 +295,7 @@ impl Stage {
 impl Transformer {
     /// Returns the part of the LoRA adapter that belongs to a valid range of layers.
     pub(crate) fn stage_adapter(&self, step: u32, layers: &Range<usize>) -> StageAdapter {
-        let part = |length: usize| {
-            let per_layer = length / self.plan.decoder.layers as usize;
-            layers.start * per_layer..layers.end * per_layer
-        };
-        let (values, levels) = (part(self.trained().len()), part(self.layout().len()));
+        let [levels, values] = self.plan.adapter_ranges(layers);
         let levels = self.rounder.levels[levels].iter();
         StageAdapter {
             step,

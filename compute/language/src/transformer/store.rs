@@ -29,6 +29,8 @@ pub(super) struct ParameterStore {
     pub(super) slots: Vec<Slot>,
     /// The frozen (untrained) tensors, named and ordered as in their weight files.
     frozen: Vec<(TensorId, TensorInfo)>,
+    /// The tensors in the base model's files that the decoder does not use.
+    unused: Vec<StoredTensor>,
 }
 
 /// The storage of one tensor. Forked models share everything but the trainable parameters.
@@ -60,7 +62,9 @@ impl ParameterStore {
             let adapters = adapter_sources(plan, adapter.as_slice())?;
             (weights::find(plan, 0..plan.base_tensors, base)?, adapters)
         };
-        Self::assemble(plan, frozen, trained, seed, scope)
+        let mut unused = weights::list(base)?.concat();
+        unused.retain(|tensor| weights::is_unused(&plan.decoder, &tensor.name));
+        Ok(Self { unused, ..Self::assemble(plan, frozen, trained, seed, scope)? })
     }
 
     /// Works like [`ParameterStore::new`], but loads only the LoRA adapters.
@@ -111,7 +115,7 @@ impl ParameterStore {
         frozen.into_iter().for_each(|(id, stored)| slots[id] = frozen_slot(plan, id, stored));
         let mut trained = Floats::zeros(values.len());
         trained.copy_from_slice(&values);
-        Self { layout: Vec::new(), layout_ids: Vec::new(), trained, slots, frozen: Vec::new() }
+        Self { layout: Vec::new(), layout_ids: Vec::new(), trained, slots, frozen: Vec::new(), unused: Vec::new() }
     }
 
     fn assemble(
@@ -133,6 +137,7 @@ impl ParameterStore {
             trained: Floats::zeros(count),
             slots,
             frozen: Vec::new(),
+            unused: Vec::new(),
         };
         for (id, stored) in trained {
             store.add_trained(plan, id, stored, seed)?;
@@ -181,6 +186,7 @@ impl ParameterStore {
             trained,
             slots: self.slots.clone(),
             frozen: self.frozen.clone(),
+            unused: self.unused.clone(),
         }
     }
 
@@ -269,13 +275,20 @@ impl ParameterStore {
     pub(super) fn to_merged_safetensors(
         &self,
         plan: &Plan,
+        with_unused: bool,
         scope: &mut PoolScope<'_>,
     ) -> Result<Vec<u8>, Stopped> {
         if self.frozen.is_empty() {
             return Ok(self.to_safetensors(&self.trained));
         }
-        let mut file =
-            files::header(&self.frozen.iter().map(|(_, tensor)| tensor).collect::<Vec<_>>());
+        let unused = if with_unused { &self.unused[..] } else { &[] };
+        let listed = Vec::from_iter(unused.iter().map(|StoredTensor { name, shape, .. }| TensorInfo {
+            name: name.clone(),
+            shape: shape.clone(),
+            range: 0..shape.iter().product(),
+            initialiser: Initialiser::Loaded,
+        }));
+        let mut file = files::header(&Vec::from_iter(self.frozen.iter().map(|(_, tensor)| tensor).chain(&listed)));
         for &(id, _) in &self.frozen {
             let Slot::Stored(stored) = &self.slots[id] else {
                 files::append(&mut file, self.values(id));
@@ -287,6 +300,7 @@ impl ParameterStore {
             }
             files::append(&mut file, &weights);
         }
+        unused.iter().for_each(|tensor| files::append(&mut file, &tensor.values()));
         Ok(file)
     }
 
@@ -337,16 +351,15 @@ const fn stored_columns(linear: &Linear) -> usize {
 }
 
 fn frozen_slot(plan: &Plan, id: TensorId, stored: StoredTensor) -> Slot {
-    let is_matrix = id == plan.embedding || plan.linears().any(|one| one.weight == id);
+    let is_table = id == plan.embedding || plan.per_layer.is_some_and(|of| of.table == id);
+    let is_matrix = is_table || plan.linears().any(|one| one.weight == id);
     if is_matrix { Slot::Stored(stored) } else { Slot::Widened(widened(&stored).into()) }
 }
 
 /// Converts a tensor to f32, whether or not its values are finite.
 #[must_use]
 pub fn widened(stored: &StoredTensor) -> Vec<f32> {
-    let mut values = vec![0.0; stored.shape.iter().product()];
-    stored.widen(&mut values).ok();
-    values
+    stored.values()
 }
 
 /// Refuses the first tensor that has a NaN or an infinity. Each thread converts only one row at a

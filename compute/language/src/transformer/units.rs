@@ -16,6 +16,7 @@ pub use super::{
 use super::{
     attention::Attention,
     cpu::{CpuLayers, CpuScratch},
+    extended::{Channels, ExtendedLayers},
     initialisation::initialise_from,
     layers::{Columns, Layers, Normalised},
     micro_batch::MicroBatch,
@@ -67,9 +68,9 @@ impl<'a> PartialModel<'a> {
         }
     }
 
-    /// Runs a sublayer on the residual stream `x`, and returns the stream after it and the
-    /// sublayer's part of a [`Witness`]. With `g`, the gradient of the stream after the sublayer, it
-    /// returns the gradient of `x` instead. `branches` is as in [`crate::tree::positions`].
+    /// Runs a sublayer on `x`, which holds the residual stream and the sublayer's channel or nothing. Returns
+    /// those two after the sublayer, and the sublayer's part of a [`Witness`]. With `g`, their gradients after
+    /// the sublayer, it returns the gradients of `x` instead. `branches` is as in [`crate::tree::positions`].
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation, as do all other methods.
@@ -77,18 +78,35 @@ impl<'a> PartialModel<'a> {
         &'s mut self,
         scope: PoolScope<'s>,
         (index, branches): (usize, &[usize]),
-        (x, g): (&[f32], Option<&[f32]>),
-    ) -> Result<(Vec<f32>, Vec<u64>), Stopped> {
-        let micro_batch = MicroBatch::branched(&vec![0; x.len() / self.plan.width()], branches);
+        (x, g): ([&[f32]; 2], Option<[&[f32]; 2]>),
+    ) -> Result<([Vec<f32>; 2], Vec<u64>), Stopped> {
+        let micro_batch = MicroBatch::branched(&vec![0; x[0].len() / self.plan.width()], branches);
         let (plan, buffers) = (self.plan, &mut Activations::default());
+        let channel = plan.sublayers[index].channel();
+        let only = |values: &[f32]| {
+            (0..plan.channels.len()).map(|of| Floats::from(if Some(of) == channel { values } else { &[] })).collect()
+        };
+        buffers.channels = Channels { values: only(x[1]), gradients: only(g.map_or(&[], |g| g[1])) };
         let mut pass = Pass { plan, layers: self.layers(scope), buffers };
-        pass.set_residual(x);
+        pass.set_residual(x[0]);
         let witness = pass.sublayer_forward(&micro_batch, index, true)?;
-        if let Some(g) = g {
+        if let Some([g, _]) = g {
             pass.set_residual(g);
             pass.sublayer_backward(&micro_batch, index)?;
         }
-        Ok((pass.residual()?, witness))
+        let Channels { values, gradients } = &pass.buffers.channels;
+        let carried = channel.map(|channel| if g.is_some() { gradients } else { values }[channel].to_vec());
+        Ok(([pass.residual()?, carried.unwrap_or_default()], witness))
+    }
+
+    /// Returns each layer's embeddings of the tokens whose own embeddings are `x`. The model's per-layer table
+    /// must have one row for each of those tokens.
+    pub fn embed_per_layer<'s>(&'s mut self, scope: PoolScope<'s>, x: &[f32]) -> Result<Vec<Vec<f32>>, Stopped> {
+        let (plan, ids) = (self.plan, Vec::from_iter(0..(x.len() / self.plan.width()) as u32));
+        let mut channels = Channels { values: Channels::zeros(&plan.channels, ids.len()), gradients: Vec::new() };
+        self.layers(scope).embed_per_layer(&ids, &x.into(), &mut channels)?;
+        let first = plan.per_layer.map_or(plan.channels.len(), |of| of.first_channel);
+        Ok(channels.values[first..].iter().map(|channel| channel.to_vec()).collect())
     }
 
     /// Applies the final norm to a band, and returns the rows that have targets.
@@ -100,7 +118,7 @@ impl<'a> PartialModel<'a> {
     ) -> Result<Vec<f32>, Stopped> {
         let (norm, mut layers) = (self.plan.norm, self.layers(scope));
         let (mut y, mut rows) = Default::default();
-        layers.norm(&norm, &buffer(x), &mut y, &mut Normalised::default())?;
+        layers.norm(&norm, &x.into(), &mut y, &mut Normalised::default())?;
         layers.gather(targets, &y, &mut rows);
         Ok(rows.to_vec())
     }
@@ -115,8 +133,8 @@ impl<'a> PartialModel<'a> {
         let (norm, rows) = (self.plan.norm, x.len() / self.plan.width());
         let (mut layers, mut saved) = (self.layers(scope), Normalised::default());
         let [mut side, mut dx] = [x.len(); 2].map(Floats::zeros);
-        layers.norm(&norm, &buffer(x), &mut Floats::default(), &mut saved)?;
-        layers.scatter(targets, &buffer(g), &mut side);
+        layers.norm(&norm, &x.into(), &mut Floats::default(), &mut saved)?;
+        layers.scatter(targets, &g.into(), &mut side);
         layers.norm_backward(&norm, &saved, &mut side, &[rows], &mut dx)?;
         Ok(dx.to_vec())
     }
@@ -132,7 +150,9 @@ impl<'a> PartialModel<'a> {
         let tile = Linear { outputs, ..self.plan.head };
         let mut logits = Floats::zeros(x.len() / tile.inputs * outputs);
         let y = (&mut logits, Columns::all(outputs));
-        self.layers(scope).project(&[tile], &buffer(x), y)?;
+        let (cap, mut layers) = (self.plan.logit_cap(), self.layers(scope));
+        layers.project(&[tile], &x.into(), y)?;
+        cap.map_or(Ok(()), |cap| layers.cap_logits(cap, (&mut logits, Columns::all(outputs))))?;
         Ok(logits.to_vec())
     }
 
@@ -197,10 +217,4 @@ pub fn initial_values(
     }
     initialise_from(initialiser, rng, &mut values);
     values
-}
-
-fn buffer(values: &[f32]) -> Floats {
-    let mut buffer = Floats::zeros(values.len());
-    buffer.copy_from_slice(values);
-    buffer
 }

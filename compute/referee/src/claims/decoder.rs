@@ -3,7 +3,10 @@
 //! Activations are divided into bands of rows. Only attention needs all bands at once, and the
 //! embedding and the output head are also divided into tiles of the vocabulary.
 
-use super::tensors::{self, Tensors, tile_rows};
+use super::{
+    channels::{Arithmetic, Stream},
+    tensors::{self, Tensors, tile_rows},
+};
 use crate::{
     host::{Host, RefereeLimits},
     trace::{Computed, OrFailed as _, Tracer, exactly},
@@ -18,7 +21,7 @@ use matrixai_language::{
     tree,
 };
 use matrixai_model::{
-    plan::{Plan, TensorId},
+    plan::{ExtendedMixer, Plan, TensorId},
     weights::StoredTensor,
 };
 use std::{collections::BTreeMap, fmt::Arguments, ops::Range};
@@ -49,6 +52,8 @@ pub(super) struct Decoder<'a> {
 pub(super) struct Forward {
     /// The input of each sublayer, followed by the output of the last.
     pub(super) streams: Vec<Bands>,
+    /// The output of the last sublayer with the channels, each of which is written at most once.
+    pub(super) output: Stream,
     /// The sums of rows that make up a stage's witness, as little-endian u64.
     pub(super) witness: Vec<Value>,
 }
@@ -79,6 +84,7 @@ impl<'a> Decoder<'a> {
     /// Returns the name and the groups of bands of a sublayer, each of which is one unit.
     pub(super) fn parts_of(&self, index: usize, bands: usize) -> Vec<(String, Range<usize>)> {
         let name = |part: &Range<usize>| match self.plan.sublayers[index].is_attention {
+            true if self.is_recurrent(index) => format!("the Gated DeltaNet of layer {}", index / 2),
             true => format!("the attention of layer {}", index / 2),
             false => format!(
                 "the feed-forward network of layer {} from token {}",
@@ -90,14 +96,17 @@ impl<'a> Decoder<'a> {
         ranges(bands, together).into_iter().map(|part| (name(&part), part)).collect()
     }
 
+    fn is_recurrent(&self, index: usize) -> bool {
+        matches!(self.plan.sublayers[index].mixer, Some(ExtendedMixer::DeltaNet(_)))
+    }
+
     /// Estimates the operations of a sublayer's forward pass.
     pub(super) fn ops(&self, index: usize, x: &[Value]) -> u64 {
         let rows = (x.iter().map(Value::len).sum::<usize>() / 4 / self.plan.width()) as u64;
-        let (sublayer, ids) = (&self.plan.sublayers[index], tensors::of_sublayer(self.plan, index));
-        let weights: usize = ids.into_iter().map(|id| self.plan.tensors[id].range.len()).sum();
-        let attended =
-            if sublayer.is_attention { sublayer.output_projection.inputs as u64 } else { 0 };
-        rows.saturating_mul(2).saturating_mul(weights as u64 + rows * attended)
+        let (sublayer, layer) = (&self.plan.sublayers[index], index / 2);
+        let weights: usize = sublayer.unrouted_tensors().map(|id| self.plan.tensors[id].range.len()).sum();
+        let mixing = if sublayer.is_attention { self.plan.decoder.mixer_ops(layer..layer + 1, rows) } else { 0 };
+        rows.saturating_mul(2 * weights as u64 + mixing)
     }
 
     /// Divides rows into bands.
@@ -140,9 +149,9 @@ impl<'a> Decoder<'a> {
         Ok(outputs)
     }
 
-    /// Returns the positions of the tokens whose embeddings are in each tile.
-    fn by_tile(&self, ids: &[u32]) -> BTreeMap<usize, Vec<usize>> {
-        let (rows, mut tiles) = (tile_rows(self.plan, self.limits), BTreeMap::<_, Vec<_>>::new());
+    /// Returns the positions of the tokens whose embeddings are in each tile of this many rows.
+    pub(super) fn by_tile(ids: &[u32], rows: usize) -> BTreeMap<usize, Vec<usize>> {
+        let mut tiles = BTreeMap::<_, Vec<_>>::new();
         (0..ids.len()).for_each(|position| {
             tiles.entry(ids[position] as usize / rows).or_default().push(position)
         });
@@ -151,7 +160,7 @@ impl<'a> Decoder<'a> {
 
     /// Returns the embeddings of a sequence, which are the same in training and in inference.
     pub(super) fn embed(&self, t: &mut Tracer<'_>, ids: &[u32]) -> Computed<Bands> {
-        let (plan, simd, by_tile) = (self.plan, InstructionSet::fastest(), self.by_tile(ids));
+        let (plan, simd, by_tile) = (self.plan, InstructionSet::fastest(), Self::by_tile(ids, tile_rows(self.plan, self.limits)));
         let (width, rows, mut found) = (plan.width(), tile_rows(plan, self.limits), Vec::new());
         for (tile, positions) in &by_tile {
             let name = format_args!("the lookup of embeddings in tile {tile}");
@@ -194,35 +203,23 @@ impl<'a> Decoder<'a> {
         &self,
         t: &mut Tracer<'_>,
         layers: &Range<usize>,
-        x: Bands,
+        x: Stream,
     ) -> Computed<Forward> {
-        let mut pass = Forward { streams: vec![x], witness: Vec::new() };
+        let mut pass = Forward { streams: vec![x.residual.clone()], output: x, witness: Vec::new() };
         for index in 2 * layers.start..2 * layers.end {
-            let (x, mut y) = (&pass.streams[pass.streams.len() - 1], Vec::new());
-            let tiles = whole(tensors::of_sublayer(self.plan, index));
-            for (name, part) in self.parts_of(index, x.len()) {
-                let (model, x) = ((&tiles[..], &mut Gradients::new()), &x[part]);
-                y.extend(self.unit(
-                    t,
-                    format_args!("{name}"),
-                    model,
-                    (x, self.ops(index, x)),
-                    &|host, model, x| {
-                        let (y, sums) = model.sublayer(
-                            host.scope(),
-                            self.sublayer(index),
-                            (&joined_floats(x), None),
-                        )?;
-                        Ok([
-                            self.bands(&y, canonical_bytes),
-                            vec![encoded(&sums, u64::to_le_bytes)],
-                        ]
-                        .concat())
-                    },
-                )?);
+            let (tiles, channel) = (whole(tensors::of_sublayer(self.plan, index)), self.plan.sublayers[index].channel());
+            for (name, part) in self.parts_of(index, pass.output.residual.len()) {
+                let (model, x) = ((&tiles[..], &mut Gradients::new()), pass.output.part(&part, channel)?);
+                let inputs = (&x[..], self.ops(index, &x[..part.len()]));
+                let mut y = self.unit(t, format_args!("{name}"), model, inputs, &|host, model, bytes| {
+                    let [x, carried] = Self::joined(bytes, part.len());
+                    let ([y, carried], sums) = model.sublayer(host.scope(), self.sublayer(index), ([&x, &carried], None))?;
+                    Ok([self.banded(index, [&y, &carried], Arithmetic::Training), vec![encoded(&sums, u64::to_le_bytes)]].concat())
+                })?;
                 pass.witness.extend(y.pop());
+                pass.output.replace(&part, channel, &y)?;
             }
-            pass.streams.push(y);
+            pass.streams.push(pass.output.residual.clone());
         }
         Ok(pass)
     }
@@ -232,32 +229,26 @@ impl<'a> Decoder<'a> {
         &self,
         t: &mut Tracer<'_>,
         (layers, pass): (&Range<usize>, &Forward),
-        mut g: Bands,
+        mut g: Stream,
         gradients: &mut Gradients,
-    ) -> Computed<Bands> {
-        for (index, x) in (2 * layers.start..2 * layers.end).zip(&pass.streams).rev() {
-            let (tiles, mut dx) = (whole(tensors::of_sublayer(self.plan, index)), Vec::new());
-            for (name, part) in self.parts_of(index, x.len()) {
-                let inputs = [&x[part.clone()], g.get(part.clone()).or_failed()?].concat();
-                let inputs = (&inputs[..], self.ops(index, &x[part]).saturating_mul(3));
+    ) -> Computed<Stream> {
+        let mut x = pass.output.clone();
+        for (index, residual) in (2 * layers.start..2 * layers.end).zip(&pass.streams).rev() {
+            let (tiles, channel) = (whole(tensors::of_sublayer(self.plan, index)), self.plan.sublayers[index].channel());
+            x.residual.clone_from(residual);
+            for (name, part) in self.parts_of(index, residual.len()) {
+                let inputs = [x.part(&part, channel)?, g.part(&part, channel)?].concat();
+                let inputs = (&inputs[..], self.ops(index, &residual[part.clone()]).saturating_mul(3));
                 let name = format_args!("the backward pass of {name}");
-                dx.extend(self.unit(
-                    t,
-                    name,
-                    (&tiles, gradients),
-                    inputs,
-                    &|host, model, bytes| {
-                        let (x, g) = bytes.split_at(bytes.len() / 2);
-                        let (dx, _) = model.sublayer(
-                            host.scope(),
-                            self.sublayer(index),
-                            (&joined_floats(x), Some(&joined_floats(g))),
-                        )?;
-                        Ok(self.bands(&dx, canonical_bytes))
-                    },
-                )?);
+                let dx = self.unit(t, name, (&tiles, gradients), inputs, &|host, model, bytes| {
+                    let (x, g) = bytes.split_at(bytes.len() / 2);
+                    let ([x, carried], [g, of_carried]) = (Self::joined(x, part.len()), Self::joined(g, part.len()));
+                    let inputs = ([&x[..], &carried], Some([&g[..], &of_carried]));
+                    let ([dx, of_carried], _) = model.sublayer(host.scope(), self.sublayer(index), inputs)?;
+                    Ok(self.banded(index, [&dx, &of_carried], Arithmetic::Training))
+                })?;
+                g.replace(&part, channel, &dx)?;
             }
-            g = dx;
         }
         Ok(g)
     }
@@ -415,7 +406,7 @@ impl<'a> Decoder<'a> {
         let (width, rows, simd) =
             (self.plan.width(), tile_rows(self.plan, self.limits), InstructionSet::fastest());
         let row_of = |position: &usize| (*position, ids[*position] as usize % rows);
-        let by_tile = self.by_tile(ids);
+        let by_tile = Self::by_tile(ids, tile_rows(self.plan, self.limits));
         let tokens = by_tile
             .iter()
             .map(|(tile, positions)| ((EMBEDDED, *tile), positions.iter().map(row_of).collect()));

@@ -3,6 +3,7 @@
 
 use super::{
     decoder::{Decoder, whole},
+    generation::sublayer_unit,
     question::engine_failure,
 };
 use crate::{
@@ -13,14 +14,14 @@ use matrixai_inference::units::{self, ExpertRoute};
 use matrixai_kernels::exact::InstructionSet;
 use matrixai_model::plan::{Mixture, TensorId};
 
-/// Returns the band after the sublayer with this index, and the mixture's output.
+/// Returns a band's residual stream and any channel after the sublayer with this index, and the mixture's output.
 pub(super) fn compute(
     t: &mut Tracer<'_>,
     decoder: &Decoder<'_>,
     (index, mixture): (usize, &Mixture),
-    x: &Value,
+    band: &[Value],
 ) -> Computed<Vec<Value>> {
-    let plan = decoder.plan;
+    let (plan, x) = (decoder.plan, &band[0]);
     let inputs = |ids: &[TensorId], more: &[&Value]| -> Computed<Vec<Value>> {
         ids.iter()
             .map(|id| decoder.value((*id, 0)))
@@ -28,14 +29,14 @@ pub(super) fn compute(
             .collect()
     };
     let stored = |ids: &[TensorId], bytes: &[Bytes]| decoder.stored(&whole(ids.into()), bytes);
-    let ids = [plan.sublayers[index].norm.weight, mixture.router];
+    let ids = Vec::from_iter([plan.sublayers[index].norm.weight].into_iter().chain(mixture.router_tensors()));
     let routed =
         t.unit(format_args!("the routing"), (&inputs(&ids, &[x])?, 0), &|host, bytes| {
             let routed = units::route(
                 &mut host.scope(),
                 (plan, stored(&ids, bytes)),
                 index,
-                &floats(&bytes[2]),
+                &floats(&bytes[ids.len()]),
             );
             let (normed, routes) = routed.map_err(engine_failure)?;
             let places: Vec<u32> =
@@ -55,22 +56,25 @@ pub(super) fn compute(
     let (routes, mut sums) = (routes.collect::<Vec<_>>(), t.zeros(x.len())?);
     for routes in routes.chunk_by(|a, b| a.expert == b.expert) {
         let ids = mixture.experts.get(routes[0].expert as usize).or_failed()?;
-        let ops = (6 * routes.len() * plan.tensors[ids[0]].range.len()) as u64;
+        let ops = (6 * routes.len() * plan.width() * plan.decoder.inner as usize) as u64;
         let (name, inputs) =
             (format_args!("expert {}", routes[0].expert), inputs(ids, &[&normed, &sums])?);
         [sums] = exactly(t.unit(name, (&inputs, ops), &|host, bytes| {
             let matrices: Vec<_> =
                 stored(ids, bytes).into_iter().map(|(_, matrix)| matrix).collect();
-            let (matrices, mut sums) = (matrices.first_chunk().or_failed()?, floats(&bytes[4]));
+            let (matrices, mut sums) = (&matrices[..], floats(&bytes[ids.len() + 1]));
             units::add_expert(
                 &mut host.scope(),
                 (plan, matrices),
-                (&floats(&bytes[3]), routes),
+                (&floats(&bytes[ids.len()]), routes),
                 &mut sums,
             )
             .map_err(engine_failure)?;
             Ok(vec![exact_bytes(&sums)])
         })?)?;
+    }
+    if plan.decoder.has_extended_layers() {
+        return sublayer_unit(t, format_args!("the rest of the sublayer"), (decoder, index), (band, Some(&sums)), true);
     }
     let hidden = t.map(format_args!("the residual connection"), &[x, &sums], &|bytes| {
         let mut hidden = floats(&bytes[0]);

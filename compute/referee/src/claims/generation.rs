@@ -1,6 +1,7 @@
 //! The answer of a decoder or of one of its stages, in one teacher-forced pass over the claimed tokens.
 
 use super::{
+    channels::{Arithmetic, Stream},
     decoder::{Bands, Decoder, interleave, whole},
     experts,
     question::{Computation, Question, engine_failure, refusal},
@@ -10,19 +11,22 @@ use crate::{
     chain::Chain,
     host::{Host, host_failure},
     trace::{Computed, Halt, OrFailed as _, Tracer, exactly, require},
-    value::{Bytes, Value, exact_bytes, floats, joined_floats, ranges},
+    value::{Bytes, Value, exact_bytes, floats, ranges},
 };
 use matrixai_answers::{
     convert::{append, engine_request, fits, wire_end, wire_token},
     text::PROCESS_FAILED,
 };
-use matrixai_inference::{GenerationRequest, units};
+use matrixai_inference::{
+    GenerationRequest,
+    units::{self, SublayerInput},
+};
 use matrixai_language::transformer::units::BAND_ROWS;
 use matrixai_model::plan::Plan;
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_protocol::language;
 use prost::Message as _;
-use std::ops::Range;
+use std::{fmt::Arguments, ops::Range};
 
 struct Generation<'a> {
     question: &'a Question<'a>,
@@ -55,22 +59,24 @@ pub(super) fn compute(
         generation.decoder.tensors.extend(question.adapter_tensors(t, plan, adapter)?);
     }
     let (row_bytes, positions) =
-        (4 * plan.width(), units::output_positions(plain(), model.context));
+        (4 * plan.stream().width(), units::output_positions(plain(), model.context));
     let tokens = [&request.prompt[..], draft].concat();
     let received =
         if question.is_first() { tokens.len() } else { question.received.len() / row_bytes };
     let rows = if question.is_last() { received.min(positions.end) } else { received };
     let x = if question.is_first() {
-        generation.decoder.embed(t, &tokens[..rows])?
+        generation.decoder.begin(t, &tokens[..rows], Arithmetic::Inference)?
     } else {
-        t.cut(
+        let bands = t.cut(
             "the received hidden states",
             &question.received,
             &ranges(rows * row_bytes, BAND_ROWS * row_bytes),
-        )?
+        )?;
+        generation.decoder.split(t, bands)?
     };
     let (hidden, update) = generation.layers(t, x)?;
     if !question.is_last() {
+        let hidden = generation.decoder.join(t, &hidden, Arithmetic::Inference)?;
         let output_sha256 = t.join("the hidden states", &hidden)?.hash().into();
         return Ok((
             v1::Answer { output_sha256, ..Default::default() },
@@ -78,7 +84,7 @@ pub(super) fn compute(
         ));
     }
     let (mut answer, inner) =
-        generation.outputs(t, &hidden, positions.start..rows, positions.is_empty())?;
+        generation.outputs(t, &hidden.residual, positions.start..rows, positions.is_empty())?;
     if answer.end() != AnswerEnd::None {
         return Ok((answer, inner.digest()));
     }
@@ -116,38 +122,22 @@ impl Generation<'_> {
     }
 
     /// Returns the hidden states after the stage's layers, and the last sublayer's output.
-    fn layers(&self, t: &mut Tracer<'_>, mut x: Bands) -> Computed<(Bands, Bands)> {
+    fn layers(&self, t: &mut Tracer<'_>, mut x: Stream) -> Computed<(Stream, Bands)> {
         let (decoder, layers, mut update) = (&self.decoder, &self.question.layers, Vec::new());
         for index in 2 * layers.start..2 * layers.end {
-            let (tiles, mut y) = (whole(tensors::of_sublayer(decoder.plan, index)), Vec::new());
-            let weights: Vec<Value> =
-                tiles.iter().map(|tile| decoder.value(*tile)).collect::<Computed<_>>()?;
+            let sublayer = &decoder.plan.sublayers[index];
             // The last sublayer is a feed-forward network, so each of its units has one band.
             let is_witnessed = index + 1 == 2 * layers.end && !self.question.is_last();
-            for (name, part) in decoder.parts_of(index, x.len()) {
-                if let Some(mixture) = &decoder.plan.sublayers[index].mixture {
-                    let mix = |t: &mut Tracer<'_>| {
-                        experts::compute(t, decoder, (index, mixture), &x[part.start])
-                    };
-                    let [hidden, output] = exactly(t.group(format_args!("{name}"), &mix)?)?;
-                    y.push(hidden);
-                    update.extend(is_witnessed.then_some(output));
-                    continue;
-                }
-                let inputs =
-                    (&[&weights, &x[part.clone()]].concat()[..], decoder.ops(index, &x[part]));
-                y.extend(t.unit(format_args!("{name}"), inputs, &|host, bytes| {
-                    let (tensors, x) =
-                        (decoder.stored(&tiles, bytes), joined_floats(&bytes[tiles.len()..]));
-                    let computed =
-                        units::sublayer(&mut host.scope(), (decoder.plan, tensors), index, &x);
-                    let [hidden, update] = computed.map_err(engine_failure)?;
-                    let update = is_witnessed.then(|| exact_bytes(&update));
-                    Ok(decoder.bands(&hidden, exact_bytes).into_iter().chain(update).collect())
-                })?);
-                update.extend(is_witnessed.then(|| y.pop()).flatten());
+            for (name, part) in decoder.parts_of(index, x.residual.len()) {
+                let (name, inputs) = (format_args!("{name}"), x.part(&part, sublayer.channel())?);
+                let mut outputs = match &sublayer.mixture {
+                    Some(mixture) => t.group(name, &|t| experts::compute(t, decoder, (index, mixture), &inputs))?,
+                    None => sublayer_unit(t, name, (decoder, index), (&inputs, None), is_witnessed)?,
+                };
+                let output = (is_witnessed || sublayer.mixture.is_some()).then(|| outputs.pop()).flatten();
+                update.extend(output.filter(|_| is_witnessed));
+                x.replace(&part, sublayer.channel(), &outputs)?;
             }
-            x = y;
         }
         Ok((x, update))
     }
@@ -243,4 +233,27 @@ impl Generation<'_> {
             Ok(vec![part.encode_to_vec(), chain.encode()])
         })
     }
+}
+
+/// Runs a sublayer on a [`Stream::part`], given the output of its experts if it is a mixture. Returns that part
+/// after the sublayer, and with `returns_update` the sublayer's own output.
+pub(super) fn sublayer_unit(
+    t: &mut Tracer<'_>,
+    name: Arguments<'_>,
+    (decoder, index): (&Decoder<'_>, usize),
+    (x, routed): (&[Value], Option<&Value>),
+    returns_update: bool,
+) -> Computed<Vec<Value>> {
+    let sublayer = &decoder.plan.sublayers[index];
+    let (tiles, bands) = (whole(sublayer.unrouted_tensors().collect()), x.len() / (1 + usize::from(sublayer.channel().is_some())));
+    let mut inputs: Vec<Value> = tiles.iter().map(|tile| decoder.value(*tile)).collect::<Computed<_>>()?;
+    inputs.extend(x.iter().chain(routed).cloned());
+    t.unit(name, (&inputs, decoder.ops(index, &x[..bands])), &|host, bytes| {
+        let (own, routed) = bytes[tiles.len()..].split_at(x.len());
+        let ([residual, channel], routed) = (&Decoder::joined(own, bands), &routed.first().map_or_else(Vec::new, floats));
+        let (model, input) = ((decoder.plan, decoder.stored(&tiles, bytes)), SublayerInput { residual, channel, routed });
+        let [residual, channel, update] = units::sublayer(&mut host.scope(), model, index, input).map_err(engine_failure)?;
+        let outputs = decoder.banded(index, [&residual, &channel], Arithmetic::Inference);
+        Ok(outputs.into_iter().chain(returns_update.then(|| exact_bytes(&update))).collect())
+    })
 }

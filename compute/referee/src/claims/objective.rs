@@ -2,6 +2,7 @@
 //! for a trainer.
 
 use super::{
+    channels::Arithmetic,
     decoder::{Decoder, Gradients, interleave},
     language::Language,
 };
@@ -337,10 +338,10 @@ impl Rollout<'_> {
     fn token(&self, t: &mut Tracer<'_>, sampled: &[u32]) -> Computed<Vec<Value>> {
         let (decoder, ids) =
             (&self.policy.decoder, [self.prompt.example.prompt(), sampled].concat());
-        let (layers, x) = (0..decoder.plan.sublayers.len() / 2, decoder.embed(t, &ids)?);
+        let (layers, x) = (0..decoder.plan.sublayers.len() / 2, decoder.begin(t, &ids, Arithmetic::Training)?);
         let (pass, last) = (decoder.forward(t, &layers, x)?, ids.len() - 1);
         let (band, first) = (
-            pass.streams.last().and_then(|bands| bands.last()).or_failed()?,
+            pass.output.residual.last().or_failed()?,
             last - last % BAND_ROWS,
         );
         let row = decoder.final_norm(t, (band, first), &[(last - first, 0)])?;

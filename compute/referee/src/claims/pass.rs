@@ -1,6 +1,7 @@
 //! A pass of a stage that trains LoRA adapters, call by call (`matrixai_answers::training`).
 
 use super::{
+    channels::Arithmetic,
     decoder::{Bands, Decoder, sequence_loss},
     optimiser::{Layout, Moments},
     question::{Computation, Question},
@@ -137,38 +138,38 @@ impl Stage<'_> {
         };
         let (decoder, layers, is_backward) =
             (&self.decoder, &self.question.layers, matches!(call, Call::Backward(_)));
-        let band_bytes = 4 * BAND_ROWS * decoder.plan.width();
+        let band_bytes = 4 * BAND_ROWS * decoder.plan.stream().width();
         let x = if hidden.len() == 0 {
-            decoder.embed(t, &batch.tokens)?
+            decoder.begin(t, &batch.tokens, Arithmetic::Training)?
         } else {
-            t.chunks("the hidden states", hidden, band_bytes)?
+            let bands = t.chunks("the hidden states", hidden, band_bytes)?;
+            decoder.split(t, bands)?
         };
         let (pass, mut witness) = (decoder.forward(t, layers, x)?, Witness::new());
         for rows in &pass.witness {
             witness.add_rows(numbers(t.read(rows)?, u64::from_le_bytes));
         }
-        let (mut output, mut loss) = (pass.streams.last().or_failed()?.clone(), 0.0);
+        let (mut output, mut loss) = (pass.output.clone(), 0.0);
         let mut gradients = self.layout.no_gradients(decoder.plan);
         let v1::StageBatch { position, examples, loss_tokens, .. } = *batch;
         let place =
             ExamplePlace { step: self.step, position, examples, loss_tokens: loss_tokens as usize };
         if is_backward && gradient.len() > 0 {
-            output = t.chunks("the incoming gradient", gradient, band_bytes)?;
+            let bands = t.chunks("the incoming gradient", gradient, band_bytes)?;
+            output = decoder.split(t, bands)?;
         } else if !matches!(call, Call::Forward(_)) {
             let shares =
                 is_backward.then(|| vec![1.0 / place.loss_tokens as f32; batch.targets.len()]);
-            let losses;
-            (losses, output) =
-                decoder.loss(t, (&output, &batch.targets), shares.as_deref(), &mut gradients)?;
+            let (losses, g) = decoder.loss(t, (&output.residual, &batch.targets), shares.as_deref(), &mut gradients)?;
+            output = decoder.with_zeros(g);
             witness.add_rows(losses.chunks(1).map(row_bits));
             loss = sequence_loss(&losses);
         }
         let mut outputs = Vec::new();
         if is_backward {
             let g = decoder.backward(t, (layers, &pass), output, &mut gradients)?;
-            (output, outputs) = (if hidden.len() == 0 { Bands::new() } else { g }, sums.to_vec());
-            // All layers have adapters of the same size.
-            let offset = self.layout.values() / layers.len() * layers.start;
+            (output, outputs) = (if hidden.len() == 0 { decoder.with_zeros(Bands::new()) } else { g }, sums.to_vec());
+            let offset = decoder.plan.adapter_ranges(layers)[1].start;
             let gradients = self.layout.complete(t, decoder.plan, &gradients)?;
             witness.add_digest(&self.layout.round(
                 t,
@@ -179,6 +180,7 @@ impl Stage<'_> {
         }
         // A stage aborts a pass whose loss is not finite.
         let loss = Some(loss).filter(|loss| loss.is_finite()).or_failed()?;
+        let output = decoder.join(t, &output, Arithmetic::Training)?;
         outputs.extend([
             t.join("the result", &output)?,
             [&loss.to_le_bytes()[..], &witness.finish()].concat().into(),

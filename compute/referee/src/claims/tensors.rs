@@ -8,7 +8,7 @@ use crate::{
 };
 use matrixai_kernels::exact::{BLOCK, PIECE};
 use matrixai_model::{
-    plan::{Plan, TensorId},
+    plan::{PerLayerEmbedding, Plan, TensorId},
     weights::{self, ANY_HEADER_BYTES_MAX, StoredTensor},
 };
 use std::{collections::BTreeMap, ops::Range};
@@ -21,7 +21,7 @@ pub(super) struct ModelFile {
 }
 
 /// A tensor's format and values. The embedding and the output head are divided into tiles of
-/// [`tile_rows`] rows, and any other tensor is one tile.
+/// [`tile_rows`] rows, and a per-layer table into tiles of [`table_rows`]. Any other tensor is one tile.
 #[derive(Clone)]
 pub(super) struct Tensor {
     pub(super) format: StoredTensor,
@@ -92,9 +92,17 @@ pub(super) fn tile_rows(plan: &Plan, limits: RefereeLimits) -> usize {
     (limits.chunk_values / plan.width() / granule).max(1) * granule
 }
 
+/// Returns the number of rows in a tile of the table of per-layer embeddings.
+pub(super) fn table_rows(per_layer: &PerLayerEmbedding, limits: RefereeLimits) -> usize {
+    (limits.chunk_values / per_layer.projection.outputs).max(1)
+}
+
 /// Returns the ranges of a tensor's tiles, in values.
 pub(super) fn tiles_of(plan: &Plan, id: TensorId, limits: RefereeLimits) -> Vec<Range<usize>> {
     let values = plan.tensors[id].range.len();
+    if let Some(per_layer) = plan.per_layer.filter(|of| of.table == id) {
+        return ranges(values, table_rows(&per_layer, limits) * per_layer.projection.outputs);
+    }
     let is_tiled = id == plan.embedding || id == plan.head.weight;
     ranges(values, if is_tiled { tile_rows(plan, limits) * plan.width() } else { values })
 }
@@ -172,7 +180,7 @@ pub(super) fn of_layers(plan: &Plan, layers: &Range<usize>) -> Vec<TensorId> {
     let mut ids: Vec<_> =
         (2 * layers.start..2 * layers.end).flat_map(|of| of_sublayer(plan, of)).collect();
     if layers.start == 0 {
-        ids.extend([plan.embedding].into_iter().chain(plan.positions));
+        ids.extend(plan.embedding_tensors());
     }
     if 2 * layers.end == plan.sublayers.len() {
         ids.extend(of_final_norm(plan).into_iter().chain([plan.head.weight]));

@@ -72,7 +72,7 @@ pub(super) struct Served {
     files: Files,
 }
 
-fn request(prompt: usize, tokens_max: u32) -> v1::InferenceRequest {
+pub(super) fn request(prompt: usize, tokens_max: u32) -> v1::InferenceRequest {
     let (prompt, logprobs) = (random_ids(9, prompt), Some(2));
     v1::InferenceRequest {
         prompt,
@@ -139,7 +139,7 @@ pub(super) fn one_token(model: Model, prompt: usize) -> Work {
     Served::of(model, |_, wire| wire.context = prompt as u32 + 1).batch(request(prompt, 1))
 }
 
-fn in_pieces(model: &mut Model, wire: &mut v1::InferenceModel) {
+pub(super) fn in_pieces(model: &mut Model, wire: &mut v1::InferenceModel) {
     let weights = model.weights();
     for piece in pieces::divide(&Plan::new(&model.decoder, None), &weights).unwrap() {
         let sha256 =
@@ -156,18 +156,19 @@ fn in_pieces(model: &mut Model, wire: &mut v1::InferenceModel) {
 }
 
 /// Returns each stage's part of an answer, and a last stage whose input ends early.
-fn stages(served: &Served, request: v1::InferenceRequest) -> Vec<Work> {
+pub(super) fn stages(served: &Served, request: v1::InferenceRequest) -> Vec<Work> {
     let mut tokens = token_ids(&served.complete(0..3, &request, &[], &[]).0.answer);
     tokens.pop();
     let (first, hidden) = served.stream(0..1, request.clone(), tokens, Vec::new());
     let (middle, hidden) = served.stream(1..2, request.clone(), Vec::new(), hidden);
+    let row_bytes = 4 * PinnedModel::of(&served.bundle).unwrap().shape.width();
     let cut = served
-        .stream(2..3, request.clone(), Vec::new(), hidden[..hidden.len() / 2 / 128 * 128].to_vec())
+        .stream(2..3, request.clone(), Vec::new(), hidden[..hidden.len() / 2 / row_bytes * row_bytes].to_vec())
         .0;
     vec![first, middle, served.stream(2..3, request, Vec::new(), hidden).0, cut]
 }
 
-fn passes(
+pub(super) fn passes(
     mut model: Model,
     change: impl FnOnce(&mut Model, &mut v1::InferenceModel),
     ranges: &[Range<u32>],
@@ -178,31 +179,31 @@ fn passes(
         options: model.options,
         ..LanguageSpec::untrained(model.decoder.clone(), Some(lora))
     };
-    let (per_layer, tensors) =
-        (spec.trainable_parameters() as usize / 3, 2 * model.decoder.projections().len());
+    let (plan, width) = (Plan::of_training(&spec), model.decoder.stream_width() as usize);
     let served = Served::of(model, |model, wire| {
         wire.training = Some((&spec).into());
         change(model, wire);
     });
     let pass = |layers: &Range<u32>| {
-        let (count, rows) = (per_layer * layers.len(), if layers.start == 1 { 260 } else { 5 });
+        let [tensors, values] = plan.adapter_ranges(&(layers.start as usize..layers.end as usize));
+        let (count, rows) = (values.len(), if layers.start == 1 { 260 } else { 5 });
         let positive = |seed, count| {
             float_bytes(&random_floats(seed, count).iter().map(|of| of * of).collect::<Vec<_>>())
         };
         let (weights, levels) =
-            (float_bytes(&random_floats(4, count)), positive(6, 2 * tensors * layers.len()));
+            (float_bytes(&random_floats(4, count)), positive(6, 2 * tensors.len()));
         let adapter =
             v1::AdapterState { step: 3, weights, second_moments: positive(5, count), levels };
         let mut batch =
             v1::StageBatch { position: 1, examples: 2, loss_tokens: 400, ..Default::default() };
         match layers.start {
             0 => batch.tokens = random_ids(7, rows),
-            _ => batch.hidden = float_bytes(&random_floats(7, 32 * rows)),
+            _ => batch.hidden = float_bytes(&random_floats(7, width * rows)),
         }
         let forward = Call::Forward(batch.clone());
         match layers.end {
             3 => batch.targets = random_ids(8, rows),
-            _ => batch.gradient = float_bytes(&random_floats(8, 32 * rows)),
+            _ => batch.gradient = float_bytes(&random_floats(8, width * rows)),
         }
         let (backward, loss) =
             (Call::Backward(batch.clone()), (layers.end == 3).then_some(Call::Loss(batch)));

@@ -25,7 +25,7 @@ use matrixai_protocol::{
 use matrixai_rewards::{ONE_E6, RewardRule, Rewards, WeightedReward};
 use matrixai_training::Context;
 
-const GRPO: Objective = Objective::Grpo(GroupSettings { group: 3, max_tokens: 3, fuel: 0 });
+pub(super) const GRPO: Objective = Objective::Grpo(GroupSettings { group: 3, max_tokens: 3, fuel: 0 });
 
 /// Returns a member's shares and the last checkpoint of each of five trainings.
 pub(super) fn all() -> Vec<Work> {
@@ -76,7 +76,7 @@ fn dataset(objective: Objective, pattern: &str) -> TokenDataset {
     tokens.with_reward_data(data.unwrap()).unwrap()
 }
 
-fn job(model: &Model, lora: Option<Lora>, objective: Objective) -> Job {
+pub(super) fn job(model: &Model, lora: Option<Lora>, objective: Objective) -> Job {
     let (tokens, mut files) = (dataset(objective, "^a"), model.files.clone());
     let mut language = LanguageSpec {
         base: model.base.clone(),

@@ -1,14 +1,14 @@
 //! The linear layers and their LoRA adapters on the CPU.
 
 use super::{CpuLayers, shaped};
-use crate::transformer::costs::LIGHT;
+use crate::transformer::{costs::LIGHT, store::ParameterStore};
 use matrixai_kernels::{
     Stopped,
     exact::{BLOCK, Floats, Matrix, MatrixMut, Product},
 };
-use matrixai_model::plan::{Linear, TensorId};
+use matrixai_model::plan::{Adapter, Linear, TensorId};
 use matrixai_protocol::language::Precision;
-use std::mem::take;
+use std::{borrow::Cow, mem::take};
 
 impl CpuLayers<'_> {
     /// Writes x · W + b for each of the layers to consecutive columns of `y`.
@@ -45,8 +45,8 @@ impl CpuLayers<'_> {
         y: Option<MatrixMut<'_>>,
     ) -> Result<(), Stopped> {
         let Some(adapter) = layer.adapter else { return Ok(()) };
-        let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
-        let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
+        let [a, b] = matrices(self.store, &adapter);
+        let (a, b) = (Matrix::new(&a, layer.inputs), Matrix::new(&b, adapter.rank));
         let reduced = shaped(low_rank, x.rows(), adapter.rank);
         self.scope.multiply(Product::of(x, a.transposed()), reduced)?;
         if let Some(y) = y {
@@ -87,14 +87,16 @@ impl CpuLayers<'_> {
         let own = if in_place { &mut *dx } else { separate.fit(dx.len()) };
         self.through_weights(layer, g, (MatrixMut::new(own, layer.inputs), adds && in_place))?;
         if let Some(adapter) = layer.adapter {
-            let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
-            let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
+            let [a, b] = matrices(self.store, &adapter);
+            let (a, b) = (Matrix::new(&a, layer.inputs), Matrix::new(&b, adapter.rank));
             let mut buffer = take(&mut self.scratch.low_rank);
             self.scope.multiply(Product::of(g, b), shaped(&mut buffer, g.rows(), adapter.rank))?;
             self.scope.instructions().scale(&mut buffer, adapter.scale);
             let inner = Matrix::new(&buffer, adapter.rank);
+            self.reorder_gradient(&adapter, true);
             self.add_gradient(adapter.b, [g, Matrix::new(low_rank, adapter.rank)], ends)?;
             self.add_gradient(adapter.a, [inner, x], ends)?;
+            self.reorder_gradient(&adapter, false);
             let own = MatrixMut::new(own, layer.inputs);
             self.scope.multiply(Product::of(inner, a).accumulating(), own)?;
             self.scratch.low_rank = buffer;
@@ -104,6 +106,16 @@ impl CpuLayers<'_> {
         }
         self.scratch.rows = separate;
         Ok(())
+    }
+
+    /// Brings an adapter's gradient into the base model's order of heads, or back, if the orders differ.
+    fn reorder_gradient(&mut self, adapter: &Adapter, to_stored: bool) {
+        let Some(order) = adapter.order else { return };
+        match self.store.gradient(order.tensor, self.gradients) {
+            Some(gradient) if to_stored => gradient.copy_from_slice(&order.to_stored(gradient)),
+            Some(gradient) => order.restore(&Vec::from(&*gradient), gradient),
+            None => {}
+        }
     }
 
     /// Writes g · Wᵀ to `dx`, or continues the sums in `dx` with its terms if the flag is set.
@@ -137,4 +149,12 @@ impl CpuLayers<'_> {
             MatrixMut::new(gradient, right.columns()),
         )
     }
+}
+
+/// Returns an adapter's A and B, in the base model's order of heads.
+fn matrices<'a>(store: &'a ParameterStore, adapter: &Adapter) -> [Cow<'a, [f32]>; 2] {
+    [adapter.a, adapter.b].map(|id| match adapter.order.filter(|order| order.tensor == id) {
+        Some(order) => order.to_stored(store.values(id)).into(),
+        None => store.values(id).into(),
+    })
 }

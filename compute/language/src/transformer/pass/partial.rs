@@ -1,5 +1,5 @@
-//! The passes of one sequence through a range of layers. Only the residual stream and its gradient
-//! cross the boundary between two layers, so consecutive ranges compute the bits of a whole pass.
+//! The passes of one sequence through a range of layers. Only the residual stream, the channels and
+//! their gradients cross the boundary between two layers, so consecutive ranges compute the bits of a whole pass.
 
 use super::{OnStage, Pass, sequence_loss};
 use crate::transformer::{
@@ -7,7 +7,7 @@ use crate::transformer::{
     micro_batch::MicroBatch,
     witness::{Witness, canonical, row_bits},
 };
-use matrixai_kernels::Stopped;
+use matrixai_kernels::{Stopped, exact::Floats};
 use std::ops::Range;
 
 impl<L: Layers> Pass<'_, L> {
@@ -21,8 +21,8 @@ impl<L: Layers> Pass<'_, L> {
     ) -> Result<Witness, Stopped> {
         self.layers.begin(micro_batch);
         match hidden {
-            Some(hidden) => self.set_residual(hidden),
-            None => self.layers.embed(micro_batch, &mut self.buffers.residual)?,
+            Some(hidden) => self.buffers.channels.values = self.split_stream(hidden),
+            None => self.embed(micro_batch)?,
         }
         let mut witness = Witness::new();
         for index in 2 * layers.start..2 * layers.end {
@@ -81,6 +81,26 @@ impl<L: Layers> Pass<'_, L> {
         on_stage: &mut OnStage<'_, L>,
     ) -> Result<(), Stopped> {
         self.sublayers_backward(micro_batch, 2 * layers.start..2 * layers.end, on_stage)
+    }
+
+    /// Sets the gradients of the residual stream and the channels, from the rows of the next stage.
+    pub(in crate::transformer) fn set_stream_gradient(&mut self, rows: &[f32]) {
+        self.buffers.channels.gradients = self.split_stream(rows);
+    }
+
+    /// Takes the residual stream or its gradient from another stage's rows, and returns the channels.
+    fn split_stream(&mut self, rows: &[f32]) -> Vec<Floats> {
+        let parts = self.plan.stream().split(rows);
+        self.set_residual(&parts[0]);
+        parts[1..].iter().map(|part| Floats::from(&part[..])).collect()
+    }
+
+    /// Returns the rows for the next stage, or with `is_gradient` those for the previous one.
+    pub(in crate::transformer) fn stream(&mut self, is_gradient: bool) -> Result<Vec<f32>, Stopped> {
+        let (residual, channels) = (self.layers.read(&self.buffers.residual)?, &self.buffers.channels);
+        let channels = if is_gradient { &channels.gradients } else { &channels.values };
+        let parts = Vec::from_iter([&residual[..]].into_iter().chain(channels.iter().map(|of| &of[..])));
+        Ok(self.plan.stream().join(&parts).into_iter().map(canonical).collect())
     }
 
     /// Replaces the residual stream or its gradient.

@@ -74,6 +74,7 @@ pub(crate) fn gemma() -> Decoder {
         fused_projections: false,
         experts: None,
         joint_head_norms: false,
+        extensions: Default::default(),
         score_width: 11,
         attention_kinds: vec![
             AttentionKind { window: 5, ..AttentionKind::full(6, 100) },

@@ -1,0 +1,192 @@
+//! The steps of one sublayer's forward pass, on any back end.
+
+use crate::{
+    backend::{AttentionLayer, Backend, NormWeights, SequenceChunk},
+    extended::BranchWeights,
+    layers::{AdaptedLinear, SublayerWeights},
+};
+use matrixai_kernels::{
+    Stopped,
+    exact::{Activation, PoolScope},
+};
+use matrixai_model::plan::SharedKeys;
+use std::mem::swap;
+
+/// The activations of a batch, reused from step to step.
+#[derive(Debug, Default)]
+pub(crate) struct Buffers<T> {
+    pub(crate) residual: T,
+    /// The values that pass from layer to layer beside the residual stream.
+    pub(crate) channels: Vec<T>,
+    /// The output of a norm.
+    pub(crate) normed: T,
+    /// The concatenated outputs of a sublayer's input projections.
+    pub(crate) projected: T,
+    /// The projections of an extended attention layer, once `projected` holds its queries, keys and values.
+    pub(crate) unarranged: T,
+    /// The input of a sublayer's output projection.
+    pub(crate) mixed: T,
+    /// The output of a sublayer's output projection.
+    pub(crate) update: T,
+    pub(crate) logits: T,
+}
+
+/// One sublayer at work on a batch.
+pub(crate) struct SublayerPass<'a, 's, B: Backend> {
+    pub(crate) backend: &'a mut B,
+    pub(crate) scope: &'a mut PoolScope<'s>,
+    pub(crate) buffers: &'a mut Buffers<B::Buffer>,
+    pub(crate) weights: &'a SublayerWeights<B>,
+    pub(crate) activation: Activation,
+    pub(crate) batch: &'a [SequenceChunk<'a>],
+}
+
+impl<B: Backend> SublayerPass<'_, '_, B> {
+    /// Normalises the residual stream, and applies the input projections unless the sublayer is a mixture.
+    pub(crate) fn begin(&mut self) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers, weights, batch, .. } = self;
+        backend.norm(scope, &weights.norm, &buffers.residual, &mut buffers.normed)?;
+        if weights.is_mixture {
+            return Ok(());
+        }
+        linear(*backend, scope, &weights.input, batch, &buffers.normed, &mut buffers.projected)
+    }
+
+    /// Turns the projections into queries, keys and values, and appends the last two to the KV cache.
+    pub(crate) fn append_kv(
+        &mut self,
+        (layer, rope): (&AttentionLayer<B>, &mut B::Rope),
+        cache: &mut B::KvPages,
+    ) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers: Buffers { projected, unarranged, channels, .. }, batch, .. } = self;
+        if let Some(extended) = &layer.extended {
+            swap(projected, unarranged);
+            let shared = extended.read_channel().map(|channel| &channels[channel]);
+            backend.extended().arrange(scope, extended, (unarranged, shared), projected)?;
+        }
+        backend.append_kv(scope, (layer, rope), batch, projected, cache)?;
+        if let Some(extended) = &layer.extended
+            && let Some(SharedKeys::Writes(channel)) = extended.shared
+        {
+            let [_, keys, values] = extended.columns();
+            backend.extended().copy_columns(projected, keys.start..values.end, &mut channels[channel]);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn attend(&mut self, layer: &AttentionLayer<B>, cache: &B::KvPages) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers: Buffers { projected, unarranged, mixed, .. }, batch, .. } = self;
+        backend.attend(scope, (layer, cache), batch, projected, mixed)?;
+        match layer.extended.as_ref().filter(|extended| extended.has_gate) {
+            Some(extended) => backend.extended().gate_heads(scope, extended, unarranged, mixed),
+            None => Ok(()),
+        }
+    }
+
+    /// Computes the feed-forward network, and leaves its output in `update`. Without its experts, a mixture
+    /// takes their output from `update`.
+    pub(crate) fn feed_forward(&mut self) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers, weights, activation, .. } = self;
+        let Buffers { residual, normed, projected, mixed, update, .. } = buffers;
+        if !weights.is_mixture {
+            backend.activate(scope, *activation, projected, mixed)?;
+            return self.project_output();
+        }
+        if let Some(experts) = &weights.experts {
+            backend.mix_experts(scope, experts, [residual, normed], update)?;
+        }
+        let Some(branch) = &weights.branch else { return Ok(()) };
+        if let BranchWeights::Normalised([input, _, of_experts]) = branch {
+            norm_in_place(*backend, scope, of_experts, update, mixed)?;
+            backend.norm(scope, input, residual, normed)?;
+        }
+        backend.linear(scope, &weights.input.base, normed, projected)?;
+        backend.activate(scope, *activation, projected, mixed)?;
+        backend.linear(scope, &weights.output.base, mixed, projected)?;
+        match branch {
+            BranchWeights::Gated(gate) => {
+                backend.linear(scope, gate, normed, mixed)?;
+                backend.extended().gate_rows(scope, mixed, projected)?;
+            }
+            BranchWeights::Normalised([_, output, _]) => norm_in_place(*backend, scope, output, projected, mixed)?,
+        }
+        backend.add(scope, projected, update)
+    }
+
+    pub(crate) fn project_output(&mut self) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers, weights, batch, .. } = self;
+        linear(*backend, scope, &weights.output, batch, &buffers.mixed, &mut buffers.update)
+    }
+
+    /// Adds the sublayer's output to the residual stream, and ends the layer.
+    pub(crate) fn finish(&mut self) -> Result<(), Stopped> {
+        let Self { backend, scope, buffers, weights, activation, .. } = self;
+        let Buffers { residual, channels, normed, projected, mixed, update, .. } = buffers;
+        if let Some(norm) = &weights.output_norm {
+            norm_in_place(*backend, scope, norm, update, normed)?;
+        }
+        backend.add(scope, update, residual)?;
+        if let Some(embedding) = &weights.embedding {
+            backend.linear(scope, &embedding.gate, residual, mixed)?;
+            backend.extended().concatenate([mixed, &channels[embedding.channel]], projected);
+            backend.activate(scope, *activation, projected, mixed)?;
+            backend.linear(scope, &embedding.projection, mixed, projected)?;
+            backend.norm(scope, &embedding.norm, projected, normed)?;
+            backend.add(scope, normed, residual)?;
+        }
+        weights.scalar.map_or(Ok(()), |factor| backend.extended().scale(scope, factor, residual))
+    }
+
+    /// Keeps only these rows of the residual stream, of the channels, and of what the token mixer has computed.
+    pub(crate) fn keep_rows(&mut self, rows: &[usize]) {
+        let Buffers { residual, channels, projected, unarranged, mixed, update, .. } = self.buffers;
+        let mut keep = |buffer: &mut B::Buffer, spare: &mut B::Buffer| {
+            self.backend.gather(buffer, rows, spare);
+            swap(buffer, spare);
+        };
+        keep(residual, update);
+        if rows.is_empty() {
+            return;
+        }
+        match &self.weights.attention {
+            Some((layer, _)) => {
+                keep(projected, mixed);
+                layer.extended.iter().for_each(|_| keep(unarranged, mixed));
+            }
+            None => keep(mixed, projected),
+        }
+        let mut spare = B::Buffer::default();
+        channels.iter_mut().for_each(|channel| keep(channel, &mut spare));
+    }
+}
+
+fn norm_in_place<B: Backend>(
+    backend: &mut B,
+    scope: &mut PoolScope<'_>,
+    norm: &NormWeights<B>,
+    x: &mut B::Buffer,
+    spare: &mut B::Buffer,
+) -> Result<(), Stopped> {
+    backend.norm(scope, norm, x, spare).map(|()| swap(x, spare))
+}
+
+/// Applies linear layers to all rows, and each adapter to the rows of the chunks that use it.
+fn linear<B: Backend>(
+    backend: &mut B,
+    scope: &mut PoolScope<'_>,
+    weights: &AdaptedLinear<B>,
+    batch: &[SequenceChunk<'_>],
+    x: &B::Buffer,
+    out: &mut B::Buffer,
+) -> Result<(), Stopped> {
+    backend.linear(scope, &weights.base, x, out)?;
+    let mut top = 0;
+    for run in batch.chunk_by(|a, b| a.adapter == b.adapter) {
+        let bottom = top + run.iter().map(|chunk| chunk.tokens.len()).sum::<usize>();
+        for lora in run[0].adapter.iter().flat_map(|adapter| &weights.adapters[adapter.0]) {
+            backend.add_lora(scope, lora, top..bottom, x, out)?;
+        }
+        top = bottom;
+    }
+    Ok(())
+}
