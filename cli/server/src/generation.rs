@@ -4,6 +4,7 @@ pub(crate) mod choice;
 pub(crate) mod driver;
 pub(crate) mod frontend;
 mod grammar;
+mod marked_grammar;
 pub(crate) mod messages_api;
 mod reasoning_gate;
 pub(crate) mod response;

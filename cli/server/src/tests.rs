@@ -11,6 +11,7 @@ mod files;
 mod fixture;
 mod messages;
 mod neutral;
+mod output_formats;
 mod reasoning;
 mod refusals;
 mod remote;

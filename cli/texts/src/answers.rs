@@ -5,10 +5,13 @@
 //! comparing the results.
 
 use crate::{
+    adaptation,
     error::{Result, TextError},
     json::Json,
+    output_format::OutputFormat,
     records::{ASSISTANT, Chat, ChatMessage, USER},
     template::ChatTemplate,
+    tool_calls::overlap,
 };
 use std::ops::Range;
 
@@ -34,6 +37,48 @@ pub(crate) struct RenderedChat {
 impl RenderedChat {
     /// Renders a chat. Its last message must be an answer, and must not be its first message.
     pub(crate) fn of(chat: &Chat, template: &ChatTemplate) -> Result<Self> {
+        let (format, is_extended) = (template.traits.format, template.traits.is_extended);
+        if format.is_none() && !is_extended {
+            return Self::of_adapted(chat, template);
+        }
+        let mut messages = chat.messages.clone();
+        // Another template would lose the reasoning, so the block stays in the answer's text.
+        if format.is_some() || prints_reasoning(template) {
+            adaptation::extract_reasoning(&mut messages);
+        }
+        let (mut messages, mut template) = (adaptation::for_format(format, messages), template.clone());
+        let last = messages.len() - 1;
+        if format == Some(OutputFormat::Gemma) && !messages[last].further_fields.is_empty() {
+            template = template.with_variables(&[("enable_thinking".to_owned(), Json::Bool(true))]);
+            // Gemma 4's template prints reasoning only before calls.
+            if messages[last].tool_calls.is_empty() {
+                let reasoning = adaptation::take_reasoning(&mut messages[last]);
+                let block = adaptation::block(OutputFormat::Gemma, &reasoning);
+                messages[last].content.insert_str(0, &block);
+            }
+        }
+        // Reasoning that the whole chat does not show must not appear when a part of it is rendered.
+        let whole = template.render(&messages, &chat.tools, false)?;
+        for position in 0..last {
+            let mut without = messages.clone();
+            if !adaptation::take_reasoning(&mut without[position]).is_empty()
+                && template.render(&without, &chat.tools, false)? == whole
+            {
+                messages = without;
+            }
+        }
+        let mut rendered = Self::of_adapted(&Chat { messages, tools: chat.tools.clone() }, &template)?;
+        if format == Some(OutputFormat::Harmony) {
+            // An earlier answer ends with `<|end|>` in place of `<|return|>`, and must not teach the
+            // model to continue. Its range includes the start that both tokens share.
+            for answer in &mut rendered.answers {
+                answer.end -= if rendered.text[..answer.end].ends_with("<|") { 2 } else { 0 };
+            }
+        }
+        Ok(rendered)
+    }
+
+    fn of_adapted(chat: &Chat, template: &ChatTemplate) -> Result<Self> {
         let (messages, last) = (&chat.messages, chat.messages.len() - 1);
         let mut text = template.render(messages, &chat.tools, false)?;
         check_complete(messages, &chat.tools, template, false)?;
@@ -58,6 +103,14 @@ impl RenderedChat {
         answers.push(last_answer);
         Ok(Self { text, answers, last_is_verbatim, has_rewritten_context })
     }
+}
+
+/// Whether a template prints the field that holds the reasoning of the last answer.
+fn prints_reasoning(template: &ChatTemplate) -> bool {
+    let mut answer = ChatMessage::new(ASSISTANT, "!");
+    answer.further_fields.push((adaptation::REASONING_FIELD, PROBE.to_owned()));
+    let text = template.render(&[ChatMessage::new(USER, "?"), answer], &[], false);
+    text.is_ok_and(|text| text.contains(PROBE))
 }
 
 /// Renders the generation prompt after which the model answers these messages.
@@ -105,7 +158,15 @@ impl Answer<'_> {
         // Some templates frame the last turn differently from earlier ones, so the shorter
         // renderings are not prefixes of the whole.
         let (before, suffix) = self.frame()?;
-        let (from, answer) = (common_prefix(text, &before).max(from), format!("{content}{suffix}"));
+        // Qwen3.5's template separates calls from the content only if there is any.
+        let is_bare = content.is_empty() && self.template.traits.is_extended;
+        let suffix = if is_bare { suffix.trim_start() } else { suffix.as_str() };
+        let (mut start, answer) = (common_prefix(text, &before), format!("{content}{suffix}"));
+        if self.template.traits.is_extended {
+            // The last turn's `<think>` and an earlier turn's `<tool_call>` begin alike.
+            start -= overlap(&text[..start], &answer);
+        }
+        let from = start.max(from);
         let found = text[from..].find(&answer).filter(|_| !suffix.is_empty());
         Ok(found.map(|offset| from + offset..from + offset + answer.len()))
     }

@@ -5,6 +5,7 @@
 //! rewritten into messages that hold only text.
 
 use crate::{
+    adaptation::{self, REASONING_FIELD},
     answers,
     error::Result,
     json::{Json, Style},
@@ -13,7 +14,7 @@ use crate::{
     template::{ChatTemplate, on_large_stack},
     template_settings::TemplateSettings,
     tokenizer::ModelTokenizer,
-    tool_calls::{CallFormat, ToolCall},
+    tool_calls::{CallFormat, CallSyntax, ToolCall},
     version::FrontendVersion,
 };
 use serde_json::{Value, json};
@@ -92,7 +93,10 @@ impl ConversationRenderer {
             ..ChatMessage::new(ASSISTANT, "")
         };
         let chat = [ChatMessage::new(USER, "?"), answer];
-        let detect = |text: &str| CallFormat::detect(text, &call.name, version);
+        let detect = |text: &str| {
+            let own = template.traits.format.and_then(|of| CallFormat::of_output(of, text, &call.name));
+            own.or_else(|| CallFormat::detect(text, &call.name, version))
+        };
         let call_format = template.render(&chat, &[], false).ok().and_then(|text| detect(&text));
         let tool_call_format = if template.has_tool_template() {
             let tool = completed_tool(&json!({ "type": "function", "function": { "name": "f" } }));
@@ -126,7 +130,7 @@ impl ConversationRenderer {
             sort_results(&mut turns);
         }
         let (mut text, call_format) = renderer.render_text(&turns, tools)?;
-        let phase = settings.begin_answer(self.reasons, &mut text);
+        let phase = settings.begin_answer(self.template.traits.format, self.reasons, &mut text);
         Ok(RenderedPrompt { text, call_format, phase })
     }
 
@@ -140,10 +144,14 @@ impl ConversationRenderer {
             let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
             let format = if tools.is_empty() { self.call_format } else { self.tool_call_format };
             if format.is_some() || !uses_tools {
-                let messages = native_messages(turns);
+                let traits = self.template.traits;
+                let messages = adaptation::for_format(traits.format, native_messages(turns));
                 let mut text = self.render_completely(&messages, &parsed).ok();
                 if text.is_none() && uses_tools && self.version >= FrontendVersion::V2 {
-                    text = self.render_adapted(messages, tools)?;
+                    text = self.render_adapted(messages.clone(), tools)?;
+                }
+                if text.is_none() && uses_tools && (traits.format.is_some() || traits.is_extended) {
+                    text = self.render_strictly(&messages, tools, format)?;
                 }
                 if let Some(text) = text {
                     let call_format = format.unwrap_or(CallFormat::FALLBACK);
@@ -174,10 +182,31 @@ impl ConversationRenderer {
         let calls_only = without_text_beside_calls(&messages);
         let (moved, both) = (system_in_last_user(&messages), system_in_last_user(&calls_only));
         let mut variants = vec![messages, moved, calls_only, both];
+        // These families print a leading system message, which must stay in its place.
+        if self.template.traits.format.is_some() || self.template.traits.is_extended {
+            variants = variants.into_iter().step_by(2).collect();
+        }
         variants.dedup();
         Ok(variants.iter().find_map(|messages| {
             definitions.iter().find_map(|tools| self.render_completely(messages, tools).ok())
         }))
+    }
+
+    /// Renders an agent's conversation for a template that accepts only some sequences of roles, or
+    /// only some schemas.
+    fn render_strictly(
+        &self,
+        messages: &[ChatMessage],
+        tools: &[Value],
+        format: Option<CallFormat>,
+    ) -> Result<Option<String>> {
+        let joins_results = format.is_some_and(|format| format.syntax == CallSyntax::Marked);
+        let messages = adaptation::with_strict_roles(messages, joins_results);
+        if let Some(text) = self.render_adapted(messages.clone(), tools)? {
+            return Ok(Some(text));
+        }
+        let tools: Vec<Value> = tools.iter().map(adaptation::with_textual_defaults).collect();
+        self.render_adapted(messages, &tools)
     }
 
     fn render_completely(&self, messages: &[ChatMessage], tools: &[Json]) -> Result<String> {
@@ -216,7 +245,7 @@ fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
         message.further_fields.extend(name.map(|name| ("name", name.clone())));
         message.further_fields.extend(answered.map(|(n, _)| ("tool_call_id", call_number(*n))));
         if !turn.reasoning.is_empty() {
-            message.further_fields.push(("reasoning_content", turn.reasoning.clone()));
+            message.further_fields.push((REASONING_FIELD, turn.reasoning.clone()));
         }
         messages.push(message);
     }

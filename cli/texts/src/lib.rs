@@ -5,6 +5,7 @@
 //! network. None of it is part of a proof.
 #![forbid(unsafe_code)]
 
+mod adaptation;
 pub mod adapter;
 mod answers;
 pub mod config;
@@ -25,6 +26,7 @@ mod jinja;
 mod json;
 pub mod layout;
 mod messages;
+pub mod output_format;
 mod pairs;
 pub mod parts;
 pub mod prompts;
@@ -35,6 +37,7 @@ pub mod report;
 mod rows;
 pub mod sample;
 pub mod scratch;
+pub mod splitter;
 pub mod stories;
 pub mod stream;
 pub mod surrogates;

@@ -6,7 +6,7 @@ use crate::{
     fields::{Field, Fields, normalise_key},
     json::{Json, Style},
     python,
-    records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
+    records::{ASSISTANT, ChatMessage, MEDIA_REFUSAL, SYSTEM, TOOL, USER, is_media},
     report::DataReport,
 };
 use matrixai_tables::BINARY_KEY;
@@ -263,6 +263,7 @@ fn is_part(value: &Json) -> bool {
         "input_audio",
         "video",
         "video_url",
+        "input_video",
         "file",
         "input_file",
         "document",
@@ -295,8 +296,9 @@ fn part_text(name: &str, part: &Json, report: &mut DataReport) -> Result<String>
         fields.all(&["text", "content", "value"]).find(|field| *field.value != Json::Null);
     if kind.map_or(content.is_none(), |kind| !TEXT_PART_TYPES.contains(&kind)) {
         let kind = kind.map_or_else(|| fields.names().to_string(), quoted);
+        let advice = if is_media(&kind) { format!(". {MEDIA_REFUSAL}") } else { String::new() };
         return Err(TextError::new(format!(
-            "`{}` has a part of the type {kind}, and only text parts are supported",
+            "`{}` has a part of the type {kind}, and only text parts are supported{advice}",
             quoted(name)
         )));
     }

@@ -7,6 +7,9 @@ pub const SYSTEM: &str = "system";
 pub const USER: &str = "user";
 pub const ASSISTANT: &str = "assistant";
 pub const TOOL: &str = "tool";
+/// The explanation with which an image, audio or video part of a message is refused.
+pub const MEDIA_REFUSAL: &str = "MatrixAI runs only the text model, also of a multimodal model. \
+                                 Remove the image, audio or video, or describe it in text";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChatMessage {
@@ -84,6 +87,12 @@ impl TextRecord {
     pub const fn is_chat(&self) -> bool {
         matches!(self.passage, Passage::Chat(_))
     }
+}
+
+/// Whether a content part of this type, such as `image_url` or `input_audio`, is not text but a medium.
+#[must_use]
+pub fn is_media(kind: &str) -> bool {
+    ["image", "audio", "video"].iter().any(|medium| kind.contains(medium))
 }
 
 /// Splits a text into one record per paragraph, or one per line if it has no blank lines.

@@ -2,7 +2,7 @@
 //! compare completions with.
 
 use crate::{
-    answers,
+    adaptation, answers,
     content::DataContent,
     correct_answers, decimal_comma,
     error::{ExamplePosition, Result, TextError},
@@ -12,6 +12,7 @@ use crate::{
     json::{Json, Style},
     layout::{DataLayout, needs_template},
     prompts::{PromptSelection, RowPrompt, read_row},
+    reasoning::{REASONING_CLOSE, REASONING_OPEN},
     records::{Chat, USER},
     report::{DataReport, Names, excerpt, transcript},
     rows::SEMICOLONS,
@@ -206,6 +207,7 @@ impl Tokenized {
             tokenizer.add_answer_eos(&template);
             for task in tasks {
                 let Chat { messages, tools } = &task.prompt;
+                let messages = &adaptation::for_format(template.traits.format, messages.clone());
                 let tokens: Result<Vec<u32>> = match task.prompt.plain_prompt() {
                     Some(text) if task.is_raw => tokenizer.encode_text(text),
                     _ => template.render(messages, tools, true).and_then(|text| {
@@ -243,6 +245,12 @@ pub fn reward_data<'a>(
         answers: answers.iter().map(String::as_str).collect(),
     });
     let text = |id: u32| {
+        // Rewards know only `<think>`. In Harmony, the reply is then the text after the last header.
+        match (tokenizer.output_format().map(|format| format.markers()), tokenizer.added_text(id)) {
+            (Some(markers), Some(text)) if text == markers.open => return REASONING_OPEN.into(),
+            (Some(markers), Some(text)) if text == markers.close => return REASONING_CLOSE.into(),
+            _ => {}
+        }
         // Some models mark their reasoning with special tokens, which rewards must still see.
         let is_skipped = tokenizer.skipped_text(id).is_some_and(|text| !text.ends_with("think>"));
         let mut bytes = if is_skipped { Vec::new() } else { tokenizer.token_bytes(id) };

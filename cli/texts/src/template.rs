@@ -5,7 +5,8 @@ use crate::{
     error::{Result, TextError},
     jinja,
     json::Json,
-    records::ChatMessage,
+    output_format::OutputFormat,
+    records::{ChatMessage, USER},
     version::FrontendVersion,
 };
 use chrono::NaiveDateTime;
@@ -27,6 +28,9 @@ pub(crate) const SOURCE_BYTES_MAX: usize = 64 << 10;
 /// operator of an expression, and a value is dropped recursively, so the length and the fuel of a
 /// template bound the depth. Only the pages that a template touches take memory.
 const STACK_BYTES: usize = 256 << 20;
+/// The factor by which the fuel and the stack grow if a template with an [`OutputFormat`] has run out
+/// of fuel. Those templates take quadratic time, and an agent's conversation has hundreds of messages.
+const RETRY_FACTOR: usize = 8;
 const NAME: &str = "chat_template";
 const TOOL_NAME: &str = "tool_use";
 
@@ -40,6 +44,17 @@ pub struct ChatTemplate {
     /// The result of compiling the model's template for tools, if it has one. An error concerns only
     /// the conversations that have tools.
     tool_template: Option<Result<()>>,
+    /// Whether the template prints a message's content only if that is a list of parts.
+    needs_parts: bool,
+    pub(crate) traits: TemplateTraits,
+}
+
+/// The properties of a model that decide how messages are prepared for its template.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TemplateTraits {
+    pub(crate) format: Option<OutputFormat>,
+    /// Whether the model's decoder is extended.
+    pub(crate) is_extended: bool,
 }
 
 impl ChatTemplate {
@@ -52,6 +67,7 @@ impl ChatTemplate {
         special_tokens: &[(&str, &str)],
         now: NaiveDateTime,
         version: FrontendVersion,
+        traits: TemplateTraits,
     ) -> Result<Self> {
         let mut environment = Environment::new();
         environment.set_syntax(
@@ -81,15 +97,33 @@ impl ChatTemplate {
             compile(&mut environment, NAME, source)?;
             let tool_template =
                 tool_source.map(|source| compile(&mut environment, TOOL_NAME, source));
-            Ok(Self { environment, tool_template })
+            let mut template = Self { environment, tool_template, needs_parts: false, traits };
+            if version >= FrontendVersion::V3 && !template.prints_content() {
+                template.needs_parts = true;
+                template.needs_parts = template.prints_content();
+            }
+            Ok(template)
         })
+    }
+
+    fn prints_content(&self) -> bool {
+        const PROBE: &str = "730194628507";
+        self.render(&[ChatMessage::new(USER, PROBE)], &[], true).is_ok_and(|of| of.contains(PROBE))
     }
 
     /// Returns a copy that has further variables, such as `enable_thinking`.
     pub(crate) fn with_variables(&self, variables: &[(String, Json)]) -> Self {
         let mut template = self.clone();
         for (name, value) in variables {
-            template.environment.add_global(name.clone(), jinja::value_of(value));
+            let is_level =
+                name == "reasoning_effort" && self.traits.format == Some(OutputFormat::Harmony);
+            // gpt-oss was trained with three levels.
+            let value = match value.as_str().filter(|_| is_level) {
+                Some("none" | "minimal") => Value::from("low"),
+                Some("xhigh" | "max") => Value::from("high"),
+                _ => jinja::value_of(value),
+            };
+            template.environment.add_global(name.clone(), value);
         }
         template
     }
@@ -118,13 +152,20 @@ impl ChatTemplate {
             tools.iter().map(jinja::value_of).collect()
         };
         let context = Value::from_pairs([
-            ("messages", messages.iter().map(message_value).collect()),
+            ("messages", messages.iter().map(|of| message_value(of, self.needs_parts)).collect()),
             ("tools", tools),
             ("add_generation_prompt", Value::from(add_generation_prompt)),
         ]);
-        on_large_stack(move || {
-            let template = self.environment.get_template(name);
-            template.and_then(|template| template.render(context)).map_err(failed)
+        let render = |environment: &Environment<'static>| {
+            environment.get_template(name).and_then(|template| template.render(context.clone()))
+        };
+        on_large_stack(|| match render(&self.environment) {
+            Err(error) if error.kind() == ErrorKind::OutOfFuel && self.traits.format.is_some() => {
+                let mut environment = self.environment.clone();
+                environment.set_fuel(Some(FUEL * RETRY_FACTOR as u64));
+                on_stack(STACK_BYTES * RETRY_FACTOR, || render(&environment).map_err(failed))
+            }
+            rendered => rendered.map_err(failed),
         })
     }
 }
@@ -138,8 +179,12 @@ pub fn on_large_stack<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Resul
     if HAS_LARGE_STACK.get() {
         return work();
     }
+    on_stack(STACK_BYTES, work)
+}
+
+fn on_stack<T: Send>(bytes: usize, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     thread::scope(|scope| {
-        let spawned = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || {
+        let spawned = thread::Builder::new().stack_size(bytes).spawn_scoped(scope, || {
             HAS_LARGE_STACK.set(true);
             work()
         });
@@ -174,11 +219,13 @@ fn is_iterable(value: &Value) -> bool {
 
 /// Converts a message into a Jinja value. Absent fields have no key, because templates test for
 /// them with `in`.
-fn message_value(message: &ChatMessage) -> Value {
-    let mut fields = vec![
-        ("role", Value::from(message.role)),
-        ("content", Value::from(message.content.as_str())),
-    ];
+fn message_value(message: &ChatMessage, as_parts: bool) -> Value {
+    let mut content = Value::from(message.content.as_str());
+    if as_parts {
+        let part = Value::from_pairs([("type", Value::from("text")), ("text", content)]);
+        content = std::iter::once(part).collect();
+    }
+    let mut fields = vec![("role", Value::from(message.role)), ("content", content)];
     if !message.tool_calls.is_empty() {
         fields.push(("tool_calls", message.tool_calls.iter().map(jinja::value_of).collect()));
     }

@@ -3,6 +3,7 @@
 use crate::{
     error::{Result, TextError},
     json::Json,
+    output_format::OutputFormat,
     reasoning::{REASONING_CLOSE, ReasoningPhase},
 };
 use serde_json::{Map, Value};
@@ -40,10 +41,18 @@ impl TemplateSettings {
 
     /// Returns the phase in which a model begins after its prompt. If reasoning is switched off but the
     /// template has opened a block regardless, that block is closed.
-    pub(crate) fn begin_answer(&self, model_reasons: bool, prompt: &mut String) -> ReasoningPhase {
+    pub(crate) fn begin_answer(
+        &self,
+        format: Option<OutputFormat>,
+        model_reasons: bool,
+        prompt: &mut String,
+    ) -> ReasoningPhase {
         let is_off = |(name, value): &(String, Json)| {
             SWITCHES.contains(&name.as_str()) && *value == Json::Bool(false)
         };
+        if let Some(format) = format {
+            return format.begin_answer(self.variables.iter().any(is_off), prompt);
+        }
         match ReasoningPhase::after(prompt) {
             _ if !model_reasons => ReasoningPhase::Answer,
             ReasoningPhase::Reasoning if self.variables.iter().any(is_off) => {

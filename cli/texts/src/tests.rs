@@ -10,6 +10,7 @@ mod formats;
 mod gguf;
 mod key_order;
 mod layouts;
+mod output_formats;
 mod post_training;
 mod prompts;
 mod settings;

@@ -2,16 +2,18 @@
 //! its directory.
 
 use crate::{
-    answers,
+    adaptation, answers,
     entries::{file_text, object},
     error::{Result, TextError, quoted},
+    output_format::{HARMONY_END, OutputFormat},
     reasoning::{REASONING_CLOSE, REASONING_OPEN, ReasoningPhase},
     records::ChatMessage,
-    template::{ChatTemplate, PLAIN_TEMPLATE},
+    template::{ChatTemplate, PLAIN_TEMPLATE, TemplateTraits},
     template_settings::TemplateSettings,
     version::FrontendVersion,
 };
 use chrono::NaiveDateTime;
+use matrixai_protocol::language::Decoder;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, HashMap};
 use tokenizers::{
@@ -25,6 +27,9 @@ pub const TOKENIZER: &str = "tokenizer.json";
 pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const SPECIAL_TOKENS: &str = "special_tokens_map.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
+/// The file in which older multimodal repositories keep the chat template. [`add_processor_template`]
+/// stores it.
+pub const PROCESSOR_TEMPLATE: &str = "chat_template.json";
 /// The chat template for conversations with tools. [`add_tool_template`] stores it.
 pub const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
 
@@ -51,6 +56,11 @@ pub struct ModelTokenizer {
     pub(crate) special_tokens: Vec<(&'static str, String)>,
     /// The EOS tokens at which generation stops. Training examples end with the first one.
     eos_ids: Vec<u32>,
+    /// The EOS tokens without the corrections for the model's [`OutputFormat`].
+    listed_eos_ids: Vec<u32>,
+    output_format: Option<OutputFormat>,
+    /// Whether the model has layers that only workers from rules version 7 on can run.
+    is_extended: bool,
     /// The further special tokens by name, such as `sep_token`, which only templates use.
     extra_tokens: BTreeMap<String, String>,
     template: Option<String>,
@@ -96,17 +106,23 @@ impl ModelTokenizer {
         };
         let end = mark("eos_token").and_then(|(_, mark)| tokenizer.token_to_id(&mark));
         let [template, tool_template] = templates(files, &settings);
+        let eos_ids: Vec<u32> = end
+            .into_iter()
+            .chain(ids(&settings, "eos_token"))
+            .filter(|id| tokenizer.id_to_token(*id).is_some())
+            .collect();
+        let is_added = |text: &str| tokenizer.get_added_vocabulary().get_vocab().contains_key(text);
+        let output_format = template.as_deref().and_then(|of| OutputFormat::detect(of, is_added));
         Ok(Self {
             prefix_ids: framed.get_ids()[..prefix_ids].to_vec(),
             special_tokens: ["bos_token", "eos_token", "pad_token", "unk_token"]
                 .into_iter()
                 .filter_map(mark)
                 .collect(),
-            eos_ids: end
-                .into_iter()
-                .chain(ids(&settings, "eos_token"))
-                .filter(|id| tokenizer.id_to_token(*id).is_some())
-                .collect(),
+            listed_eos_ids: eos_ids.clone(),
+            eos_ids,
+            output_format,
+            is_extended: false,
             extra_tokens: named_tokens(&settings[..2]),
             template,
             tool_template,
@@ -131,8 +147,36 @@ impl ModelTokenizer {
         if version < FrontendVersion::V2 {
             (self.tool_template, self.extra_tokens) = (None, BTreeMap::new());
         }
+        if version < FrontendVersion::V3 {
+            self.output_format = None;
+        }
         self.version = version;
         self
+    }
+
+    /// Names the decoder to which the tokenizer belongs. An extended decoder has no older workers
+    /// and no released results, so its text may be processed in ways that would change those.
+    #[must_use]
+    pub fn for_decoder(mut self, decoder: &Decoder) -> Self {
+        self.is_extended = decoder.is_extended();
+        self
+    }
+
+    #[must_use]
+    pub const fn is_extended(&self) -> bool {
+        self.is_extended
+    }
+
+    /// Returns the format of the model's output, if dedicated tokens mark its parts.
+    #[must_use]
+    pub const fn output_format(&self) -> Option<OutputFormat> {
+        self.output_format
+    }
+
+    /// Returns the id of the added token with this text.
+    #[must_use]
+    pub fn added_id(&self, text: &str) -> Option<u32> {
+        self.tokenizer.get_added_vocabulary().get_vocab().get(text).copied()
     }
 
     #[must_use]
@@ -174,6 +218,7 @@ impl ModelTokenizer {
             &extra.chain(standard).collect::<Vec<_>>(),
             self.now,
             self.version,
+            TemplateTraits { format: self.output_format, is_extended: self.is_extended },
         )
     }
 
@@ -210,8 +255,9 @@ impl ModelTokenizer {
     ) -> Result<(Vec<u32>, ReasoningPhase)> {
         let template = self.template()?;
         self.add_answer_eos(&template);
-        let mut text = answers::prompt(chat, &template.with_variables(&settings.variables))?;
-        let phase = settings.begin_answer(self.reasons(), &mut text);
+        let chat = adaptation::for_format(self.output_format, chat.to_vec());
+        let mut text = answers::prompt(&chat, &template.with_variables(&settings.variables))?;
+        let phase = settings.begin_answer(self.output_format, self.reasons(), &mut text);
         Ok((self.encode_with_offsets(&text)?.into_iter().map(|(id, _)| id).collect(), phase))
     }
 
@@ -247,13 +293,29 @@ impl ModelTokenizer {
         }
     }
 
-    /// Adds the first special token that the template writes after an answer to the EOS tokens.
+    /// Adds the first special token that the template writes after an answer to the EOS tokens,
+    /// and corrects them for the model's output format.
     pub(crate) fn add_answer_eos(&mut self, template: &ChatTemplate) {
         let behind = answers::answer_suffix(template)
             .and_then(|suffix| self.encode_with_offsets(&suffix).ok());
         let special =
             behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_special(*id));
         self.eos_ids.extend(special);
+        self.listed_eos_ids.extend(special);
+        let Some(format) = self.output_format else { return };
+        for text in format.markers().ends {
+            let missing = self.added_id(text).filter(|id| !self.eos_ids.contains(id));
+            self.eos_ids.extend(missing);
+        }
+        // Phi-3 ends its answers with the same text, so a GGUF file may list this token.
+        let end = self.added_id(HARMONY_END).filter(|_| format == OutputFormat::Harmony);
+        self.eos_ids.retain(|id| Some(*id) != end);
+    }
+
+    /// Returns the EOS tokens as workers of all releases find them. A grammar may end with these.
+    #[must_use]
+    pub fn listed_eos_ids(&self) -> &[u32] {
+        &self.listed_eos_ids
     }
 
     /// Returns the ids of the end-of-sequence (EOS) tokens, at which generation stops.
@@ -355,6 +417,21 @@ pub fn add_tool_template(files: &mut ModelTextFiles, source: &str) -> Result<()>
     config.insert("chat_template".to_owned(), named.collect());
     files.insert(TOKENIZER_CONFIG.to_owned(), file_text(Value::Object(config)));
     files.remove(TEMPLATE);
+    Ok(())
+}
+
+/// Stores the template from the text of [`PROCESSOR_TEMPLATE`] as the model's chat template, unless
+/// the model has one already.
+///
+/// # Errors
+/// Fails if the text is needed, and is not a JSON object.
+pub fn add_processor_template(files: &mut ModelTextFiles, json: &str) -> Result<()> {
+    if chat_templates(files)[0].is_none() {
+        let config = object(json)
+            .map_err(|error| TextError::new(format!("{PROCESSOR_TEMPLATE}: {error}")))?;
+        let [template, _] = templates(files, &[config]);
+        files.extend(template.map(|template| (TEMPLATE.to_owned(), template)));
+    }
     Ok(())
 }
 

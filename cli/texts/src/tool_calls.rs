@@ -2,9 +2,14 @@
 //! rest of an answer while it is generated.
 
 pub mod elements;
+pub mod quoted;
 
 use self::elements::{FUNCTION_CLOSE, FUNCTION_OPEN, HERMES_CLOSE, HERMES_OPEN, read_parameters};
-use crate::version::FrontendVersion;
+use self::quoted::CALL_PREFIX;
+use crate::{
+    output_format::{GEMMA_CALL_CLOSE, GEMMA_CALL_OPEN, OutputFormat},
+    version::FrontendVersion,
+};
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 use std::{collections::BTreeMap, sync::Arc};
@@ -13,6 +18,9 @@ const MISTRAL_OPEN: &str = "[TOOL_CALLS]";
 /// The markers before the arguments and before the id of a call in [`CallSyntax::Marked`].
 pub const MISTRAL_ARGUMENTS: &str = "[ARGS]";
 pub const MISTRAL_CALL_ID: &str = "[CALL_ID]";
+
+/// The namespace of the client's functions among the recipients of Harmony's messages.
+const FUNCTIONS: &str = "functions.";
 
 /// The markers of tool calls. Some tokenizers declare them as special tokens, which decoding skips,
 /// but [`ToolCallParser`] must see them. Rented machines use this list for grammars and stop
@@ -30,6 +38,10 @@ pub enum CallSyntax {
     /// A `<function=name>` element with a `<parameter=name>` element for each argument, or with all
     /// arguments as one JSON object.
     Elements,
+    /// The form `call:name{key:value}`, in which a dedicated token delimits strings.
+    Quoted,
+    /// A message whose header names the function as its recipient, and whose text is a JSON object.
+    Addressed,
 }
 
 /// The text around the calls of an answer.
@@ -91,6 +103,35 @@ impl CallFormat {
         end: "",
     };
 
+    /// The format of Gemma 4.
+    pub const GEMMA: Self = Self {
+        trigger: GEMMA_CALL_OPEN,
+        start: GEMMA_CALL_OPEN,
+        syntax: CallSyntax::Quoted,
+        close: GEMMA_CALL_CLOSE,
+        separator: Some(GEMMA_CALL_OPEN),
+        end: "",
+    };
+    /// The format of gpt-oss, whose output ends with its first call.
+    pub const HARMONY: Self = Self {
+        trigger: " to=",
+        start: "",
+        syntax: CallSyntax::Addressed,
+        close: "",
+        separator: None,
+        end: "",
+    };
+
+    /// Recognises the calls that belong to an output format, in a rendered call to the function `name`.
+    pub(crate) fn of_output(output: OutputFormat, rendered: &str, name: &str) -> Option<Self> {
+        let format = match output {
+            OutputFormat::Mistral => return None,
+            OutputFormat::Gemma => Self::GEMMA,
+            OutputFormat::Harmony => Self::HARMONY,
+        };
+        rendered.contains(&format!("{}{}", format.start, format.head(name))).then_some(format)
+    }
+
     /// Recognises the format of a rendered call to the function `name`.
     pub(crate) fn detect(rendered: &str, name: &str, version: FrontendVersion) -> Option<Self> {
         let writes = |format: &Self| rendered.contains(&format.head(name));
@@ -119,6 +160,7 @@ impl CallFormat {
             }
             CallSyntax::Marked => name.to_owned(),
             CallSyntax::Elements => format!("{FUNCTION_OPEN}{name}>\n"),
+            CallSyntax::Quoted | CallSyntax::Addressed => format!("{}{name}", self.common_head()),
         }
     }
 
@@ -129,6 +171,8 @@ impl CallFormat {
             CallSyntax::Object { .. } => "{\"name\":",
             CallSyntax::Marked => "",
             CallSyntax::Elements => FUNCTION_OPEN,
+            CallSyntax::Quoted => CALL_PREFIX,
+            CallSyntax::Addressed => " to=functions.",
         }
     }
 }
@@ -150,6 +194,8 @@ pub struct ToolCallParser {
     names: Vec<String>,
     schemas: Arc<BTreeMap<String, Value>>,
     version: FrontendVersion,
+    /// Whether the model writes calls in [`CallSyntax::Quoted`].
+    reads_quoted: bool,
     pending: String,
     has_content: bool,
     is_in_calls: bool,
@@ -160,7 +206,7 @@ impl ToolCallParser {
     #[must_use]
     pub fn new(names: Vec<String>, version: FrontendVersion) -> Self {
         let (schemas, pending) = (Arc::default(), String::new());
-        Self { names, schemas, version, pending, has_content: false, is_in_calls: false }
+        Self { names, schemas, version, reads_quoted: false, pending, has_content: false, is_in_calls: false }
     }
 
     /// Sets the JSON schemas of the functions' arguments, by the functions' names. They decide the
@@ -168,6 +214,20 @@ impl ToolCallParser {
     #[must_use]
     pub fn with_schemas(self, schemas: BTreeMap<String, Value>) -> Self {
         Self { schemas: Arc::new(schemas), ..self }
+    }
+
+    /// Sets the model's own format. Gemma 4's calls are recognised only in its own output.
+    #[must_use]
+    pub fn with_format(self, format: CallFormat) -> Self {
+        Self { reads_quoted: format.syntax == CallSyntax::Quoted, ..self }
+    }
+
+    /// Returns the call that one of Harmony's messages makes, if its recipient is a known function
+    /// and its text is an object. The model sometimes omits the recipient's namespace.
+    #[must_use]
+    pub fn read_addressed(&self, message: &ToolCall) -> Option<ToolCall> {
+        let mut names = message.name.strip_prefix(FUNCTIONS).into_iter().chain([&*message.name]);
+        names.find_map(|name| self.checked(name.to_owned(), message.arguments.trim()))
     }
 
     /// Appends text, and returns the text that is now known to be content.
@@ -219,6 +279,11 @@ impl ToolCallParser {
             #[serde(borrow, alias = "parameters")]
             arguments: Option<&'a RawValue>,
         }
+        if self.reads_quoted
+            && let Some(call) = text.trim_start().strip_prefix(GEMMA_CALL_OPEN)
+        {
+            return self.read_quoted(call);
+        }
         let is_marked = self.find_opener(text.trim_start()) == Some(0);
         let text = skip(text, &[HERMES_OPEN, MISTRAL_OPEN, "["]);
         let (name, arguments, rest) = if text.starts_with('{') {
@@ -239,6 +304,11 @@ impl ToolCallParser {
             let (arguments, rest) = read_json::<&RawValue>(text)?;
             (name.to_owned(), arguments.get(), rest)
         };
+        Some((self.checked(name, arguments)?, rest))
+    }
+
+    /// Returns a call if the function is known and the arguments are an object.
+    fn checked(&self, name: String, arguments: &str) -> Option<ToolCall> {
         // Some models write the arguments as a string that holds JSON, as the OpenAI API does.
         let mut arguments: String =
             serde_json::from_str(arguments).unwrap_or_else(|_| arguments.to_owned());
@@ -247,7 +317,15 @@ impl ToolCallParser {
         }
         let is_object = serde_json::from_str::<&RawValue>(&arguments)
             .is_ok_and(|value| value.get().starts_with('{'));
-        (is_object && self.names.contains(&name)).then_some((ToolCall { name, arguments }, rest))
+        (is_object && self.names.contains(&name)).then_some(ToolCall { name, arguments })
+    }
+
+    /// Reads a call in [`CallSyntax::Quoted`], from the text after its opening token.
+    fn read_quoted<'a>(&self, text: &'a str) -> Option<(ToolCall, &'a str)> {
+        let text = text.trim_start().strip_prefix(CALL_PREFIX)?;
+        let (name, object) = text.split_at(text.find('{')?);
+        let (arguments, rest) = quoted::read_arguments(object)?;
+        Some((self.checked(name.trim().to_owned(), &arguments)?, skip(rest, &[GEMMA_CALL_CLOSE])))
     }
 
     /// Reads a call in [`CallSyntax::Elements`], from the function's name onwards.
@@ -265,7 +343,9 @@ impl ToolCallParser {
 
     /// Returns the texts with which a call begins. Qwen3-Coder often omits its `<tool_call>`.
     fn openers(&self) -> &'static [&'static str] {
-        if self.version >= FrontendVersion::V3 {
+        if self.reads_quoted {
+            &[GEMMA_CALL_OPEN]
+        } else if self.version >= FrontendVersion::V3 {
             &[HERMES_OPEN, MISTRAL_OPEN, FUNCTION_OPEN]
         } else {
             &[HERMES_OPEN, MISTRAL_OPEN]

@@ -13,7 +13,8 @@ pub enum FrontendVersion {
     /// sequences, reasoning, parameters with neutral values, and further forms of schemas and batch lines.
     V2 = 2,
     /// This version adds Qwen3-Coder's template and tool calls, longer names of tools, and notes in
-    /// place of images in a tool's result. It drops Claude Code's attribution line.
+    /// place of images in a tool's result. It drops Claude Code's attribution line. It also adds
+    /// the formats of Gemma 4, Harmony and Mistral's reasoning.
     #[default]
     V3 = 3,
 }

@@ -54,6 +54,13 @@ impl ModelTokenizer {
         added.get(&id).filter(|token| token.special).map(|token| token.content.as_str())
     }
 
+    /// Returns the text of a token that is matched as a whole, whether or not it is special.
+    #[must_use]
+    pub fn added_text(&self, id: u32) -> Option<&str> {
+        let added = self.tokenizer.get_added_vocabulary().get_added_tokens_decoder();
+        added.get(&id).map(|token| token.content.as_str())
+    }
+
     /// Iterates over the tokens that [`ModelTokenizer::decode`] skips, in no particular order.
     pub fn skipped_tokens(&self) -> impl Iterator<Item = (u32, &str)> {
         let added = self.tokenizer.get_added_vocabulary().get_added_tokens_decoder().iter();

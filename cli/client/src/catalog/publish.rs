@@ -23,12 +23,13 @@ use std::path::Path;
 
 /// The files of a model's directory that are published besides its weights, configuration and
 /// tokenizer. Everything else stays out, above all the proof, which holds the training data.
-const MODEL_EXTRAS: [&str; 7] = [
+const MODEL_EXTRAS: [&str; 8] = [
     "model.safetensors.index.json",
     "modules.json",
     "sentence_bert_config.json",
     "config_sentence_transformers.json",
     "additional_chat_templates/tool_use.jinja",
+    "chat_template.json",
     "1_Pooling/config.json",
     "LICENSE",
 ];

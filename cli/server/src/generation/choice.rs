@@ -11,7 +11,9 @@ use matrixai_inference::{FinishReason, ScoredToken, TokenConstraint};
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_texts::{
     FrontendVersion,
-    reasoning::{ReasoningPhase, ReasoningSplitter, SplitText},
+    output_format::OutputFormat,
+    reasoning::{ReasoningPhase, SplitText},
+    splitter::OutputSplitter,
     stream::TextStream,
     tokenizer::ModelTokenizer,
     tool_calls::{CALL_MARKERS, MISTRAL_CALL_ID, ToolCall, ToolCallParser},
@@ -58,6 +60,9 @@ pub(super) struct ChoiceRules {
     pub(super) has_logprobs: bool,
     /// The phase in which the output begins. All other rules apply only to the answer.
     pub(super) phase: ReasoningPhase,
+    pub(super) format: Option<OutputFormat>,
+    /// Whether the calls at the end of reasoning that the model has not closed are returned.
+    pub(super) recovers_calls: bool,
     pub(super) stops: Arc<[String]>,
     /// The parser for tool calls, which has already received the prefilled start of the answer.
     pub(super) parser: Option<ToolCallParser>,
@@ -76,9 +81,11 @@ pub(super) struct Echo {
 pub(crate) struct ChoiceDecoder {
     rules: Arc<ChoiceRules>,
     stream: TextStream,
-    splitter: ReasoningSplitter,
+    splitter: OutputSplitter,
     scanner: StopScanner,
     parser: Option<ToolCallParser>,
+    /// A second parser, which receives the reasoning if the rules recover calls from it.
+    reasoning_parser: Option<ToolCallParser>,
     /// The offsets in characters at which the special token `[CALL_ID]` precedes text that the parser
     /// has not received yet.
     call_id_offsets: VecDeque<usize>,
@@ -91,6 +98,13 @@ pub(crate) struct ChoiceDecoder {
     tokens: usize,
     reasoning_tokens: usize,
     delta: ChoiceDelta,
+}
+
+impl ChoiceRules {
+    /// Returns the phase in which the grammar begins. That of an output format includes the reasoning.
+    pub(super) const fn grammar_phase(&self) -> ReasoningPhase {
+        if self.format.is_some() { ReasoningPhase::Answer } else { self.phase }
+    }
 }
 
 impl ChoiceDelta {
@@ -116,10 +130,11 @@ impl ChoiceDecoder {
         let echoed_chars = echo.text.chars().count();
         Self {
             stream: TextStream::new(&prompt[prompt.len().saturating_sub(CONTEXT_TOKENS)..]),
-            splitter: ReasoningSplitter::new(rules.phase),
+            splitter: OutputSplitter::new(rules.format, rules.phase),
             reasoning_tokens: 0,
             scanner: StopScanner::new(rules.stops.clone()),
             parser: rules.parser.clone(),
+            reasoning_parser: rules.parser.clone().filter(|_| rules.recovers_calls),
             call_id_offsets: VecDeque::new(),
             prompt_offsets: echo.offsets,
             withheld: Vec::new(),
@@ -147,6 +162,7 @@ impl ChoiceDecoder {
             splitter: self.splitter.clone(),
             scanner: self.scanner.restarted(),
             parser: self.parser.clone(),
+            reasoning_parser: self.reasoning_parser.clone(),
             call_id_offsets: VecDeque::new(),
             prompt_offsets: self.prompt_offsets.clone(),
             withheld: Vec::new(),
@@ -213,7 +229,10 @@ impl ChoiceDecoder {
         if self.is_stopped() {
             return Ok(());
         }
-        let (id, is_eos) = (token.id, tokenizer.eos_ids().contains(&token.id));
+        let (id, format) = (token.id, self.rules.format);
+        // A machine's own list of EOS tokens may include Harmony's `<|end|>`.
+        let is_framing = format.zip(tokenizer.added_text(id)).is_some_and(|(of, text)| of.is_framing(text));
+        let is_eos = tokenizer.eos_ids().contains(&id) && !is_framing;
         self.tokens += 1;
         // A text completion lists its EOS token, because lm-evaluation-harness always drops the
         // last entry as the generated one.
@@ -225,14 +244,15 @@ impl ChoiceDecoder {
         }
         let mut text = self.stream.push(tokenizer, id).map_err(ApiError::internal)?;
         let is_chat = self.rules.is_chat;
-        let is_marker = |text: &&str| is_chat && CALL_MARKERS.contains(text);
-        let special = tokenizer.skipped_text(id);
+        let own_markers = format.map_or(&[][..], |format| format.markers().calls);
+        let is_marker =
+            |text: &&str| is_chat && (CALL_MARKERS.contains(text) || own_markers.contains(text));
+        let special = tokenizer.skipped_text(id).filter(|_| !is_framing);
         text.extend(special.filter(is_marker));
-        text.push_str(self.splitter.tag(special));
-        let was_reasoning = self.splitter.phase() == ReasoningPhase::Reasoning;
-        let split = self.splitter.push(&text);
+        let was_reasoning = self.splitter.is_reasoning();
+        let split = self.splitter.push(tokenizer, id, &text);
         self.scan(&split);
-        if was_reasoning || self.splitter.phase() == ReasoningPhase::Reasoning {
+        if was_reasoning || self.splitter.is_reasoning() {
             self.reasoning_tokens = self.tokens;
         } else if let Some(special) = special.filter(|special| !is_marker(special))
             && tokenizer.version() >= FrontendVersion::V2
@@ -264,19 +284,14 @@ impl ChoiceDecoder {
         cached_tokens: usize,
     ) -> ApiResult<ChoiceDelta> {
         let text = self.stream.finish(tokenizer).map_err(ApiError::internal)?;
-        let mut split = self.splitter.push(&text);
-        split.append(&self.splitter.finish());
+        let (split, addressed) = self.splitter.finish(&text);
         self.scan(&split);
         if !self.is_stopped() {
             let text = self.scanner.flush();
             self.release(&text);
             self.delta.logprobs.append(&mut self.withheld);
         }
-        if let Some((content, mut calls)) = self.parser.take().map(ToolCallParser::finish) {
-            calls.truncate(if self.rules.is_parallel { usize::MAX } else { 1 });
-            self.delta.text.push_str(&content);
-            self.delta.calls = calls;
-        }
+        self.finish_calls(addressed, is_cut);
         let reason = match self.delta.calls.is_empty() {
             _ if is_cut && !self.is_stopped() => "length",
             true => "stop",
@@ -292,7 +307,43 @@ impl ChoiceDecoder {
         Ok(ChoiceDelta { tokens: self.tokens, ..self.delta })
     }
 
+    /// Adds the calls to the delta. One of Harmony's `addressed` messages that is not a valid call
+    /// becomes content.
+    fn finish_calls(&mut self, addressed: Vec<ToolCall>, is_cut: bool) {
+        let (mut calls, mut invalid) = (Vec::new(), Vec::new());
+        for message in addressed {
+            let is_complete = !is_cut || !message.arguments.trim().is_empty();
+            let parser = self.parser.as_ref().filter(|_| is_complete);
+            match parser.and_then(|parser| parser.read_addressed(&message)) {
+                Some(call) => calls.push(call),
+                None => invalid.push(format!("to={} {}", message.name, message.arguments)),
+            }
+        }
+        if let Some((content, written)) = self.parser.take().map(ToolCallParser::finish) {
+            self.delta.text.push_str(&content);
+            calls.extend(written);
+        }
+        if !invalid.is_empty() {
+            let gap = if self.decoded_chars == 0 { "" } else { "\n\n" };
+            self.delta.text.extend([gap, &invalid.join("\n\n")]);
+        }
+        // Qwen3.5 sometimes ends its output with a call before it has written `</think>`. If text
+        // follows the call, the model has only considered it.
+        let is_unclosed = !is_cut && self.splitter.is_reasoning();
+        if let Some(parser) = self.reasoning_parser.take().filter(|_| is_unclosed)
+            && let (rest, recovered) = parser.finish()
+            && rest.is_empty()
+        {
+            calls.extend(recovered);
+        }
+        calls.truncate(if self.rules.is_parallel { usize::MAX } else { 1 });
+        self.delta.calls = calls;
+    }
+
     fn scan(&mut self, SplitText { reasoning, answer: text }: &SplitText) {
+        if let Some(parser) = &mut self.reasoning_parser {
+            parser.push(reasoning);
+        }
         self.delta.reasoning.push_str(reasoning);
         // The space between a template's role and the answer belongs to the answer's first token.
         let is_first = self.rules.is_chat && self.decoded_chars == 0;

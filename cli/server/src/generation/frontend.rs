@@ -22,6 +22,7 @@ use matrixai_proto::v1;
 use matrixai_texts::{
     FrontendVersion, TextError,
     conversation::{ConversationRenderer, RenderedPrompt},
+    output_format::OutputFormat,
     reasoning::ReasoningPhase,
     stream::TextStream,
     tokenizer::ModelTokenizer,
@@ -42,6 +43,8 @@ pub(crate) struct Frontend {
     pub(crate) context: usize,
     vocabulary: u32,
     stop_ids: Vec<u32>,
+    /// The tokens with which a grammar may end. They are the same on every machine.
+    grammar_eos_ids: Vec<u32>,
     /// The chat template. A model whose template does not compile can still complete texts.
     renderer: Result<ConversationRenderer, TextError>,
     /// The compiler is built on first use, so that it does not delay the start of the server.
@@ -53,8 +56,8 @@ pub(crate) struct PreparedGeneration {
     /// The choices in the order of the response: all choices of the first prompt come first.
     pub(crate) choices: Vec<(GenerationRequest, ChoiceDecoder)>,
     pub(crate) summary: RequestSummary,
-    /// The grammar in the form in which another machine can apply it.
-    grammar: v1::TextRules,
+    /// The grammar and the stop sequences in the form in which another machine can apply them.
+    rules: v1::TextRules,
 }
 
 impl PreparedGeneration {
@@ -62,10 +65,7 @@ impl PreparedGeneration {
     pub(crate) fn into_sequences(
         self,
     ) -> (Vec<(v1::InferenceRequest, ChoiceDecoder)>, RequestSummary) {
-        let (stops, is_chat) = (self.summary.options.stops.clone(), self.summary.is_chat);
-        let reasoning = wire_phase(self.summary.phase).into();
-        let rules = v1::TextRules { stops, is_chat, reasoning, ..self.grammar };
-        let rules = Some(rules).filter(|of| !of.grammar.is_empty() || !of.stops.is_empty());
+        let rules = Some(self.rules).filter(|of| !of.grammar.is_empty() || !of.stops.is_empty());
         let wire = |(request, decoder)| (wire_request(&request, rules.clone()), decoder);
         (self.choices.into_iter().map(wire).collect(), self.summary)
     }
@@ -88,8 +88,10 @@ impl Frontend {
         let renderer = ConversationRenderer::new(&mut tokenizer);
         let mut stop_ids: Vec<u32> = tokenizer.eos_ids().to_vec();
         stop_ids.retain(|id| *id < vocabulary);
-        let tokenizer = Arc::new(tokenizer);
-        Self { tokenizer, context, vocabulary, stop_ids, renderer, compiler: OnceLock::new() }
+        let mut grammar_eos_ids = tokenizer.listed_eos_ids().to_vec();
+        grammar_eos_ids.retain(|id| *id < vocabulary);
+        let (tokenizer, compiler) = (Arc::new(tokenizer), OnceLock::new());
+        Self { tokenizer, context, vocabulary, stop_ids, grammar_eos_ids, renderer, compiler }
     }
 
     pub(crate) fn prepare_chat(
@@ -121,24 +123,29 @@ impl Frontend {
         let names: Vec<String> = schemas.keys().cloned().collect();
         let version = self.tokenizer.version();
         let mut parser =
-            (!names.is_empty()).then(|| ToolCallParser::new(names, version).with_schemas(schemas));
+            (!names.is_empty()).then(|| ToolCallParser::new(names, version).with_schemas(schemas).with_format(prompt.call_format));
         if let Some(parser) = &mut parser {
             parser.push(prefill);
         }
         let grammar = source.as_ref().map(|source| self.compile(source)).transpose();
         let grammar =
             if version < FrontendVersion::V2 { grammar? } else { grammar.map_err(with_remedy)? };
+        let format = self.tokenizer.output_format();
         let rules = ChoiceRules {
             is_chat: true,
+            format,
+            recovers_calls: format.is_none() && self.tokenizer.is_extended(),
             phase: prompt.phase,
             parser,
             is_parallel: tools.is_parallel,
             ..common_rules(&options)
         };
         let prompts = vec![(ids, Echo::default())];
-        let prepared = self.assemble(options, rules, prompts, grammar.as_ref(), adapter)?;
-        let grammar = source.map(GrammarSource::into_rules).unwrap_or_default();
-        Ok(PreparedGeneration { grammar, ..prepared })
+        let mut prepared = self.assemble(options, rules, prompts, grammar.as_ref(), adapter)?;
+        if let Some(source) = source {
+            prepared.rules = source.add_to(prepared.rules);
+        }
+        Ok(prepared)
     }
 
     /// Returns the number of tokens in a chat's prompt, which may exceed the context.
@@ -225,7 +232,7 @@ impl Frontend {
     }
 
     pub(super) fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
-        let build = || GrammarCompiler::new(&self.tokenizer, self.vocabulary, &self.stop_ids);
+        let build = || GrammarCompiler::new(&self.tokenizer, self.vocabulary, &self.grammar_eos_ids);
         self.compiler.get_or_init(build).as_ref().map_err(ApiError::clone)?.compile(source)
     }
 
@@ -272,13 +279,14 @@ impl Frontend {
 
     /// Returns the EOS tokens, and the special tokens whose text contains a stop sequence. A rented
     /// machine does not look for stop sequences in special tokens, but ends an answer at these ids.
-    fn stop_ids_with(&self, stops: &[String]) -> Vec<u32> {
+    fn stop_ids_with(&self, stops: &[String], format: Option<OutputFormat>) -> Vec<u32> {
         if stops.is_empty() || self.tokenizer.version() < FrontendVersion::V2 {
             return self.stop_ids.clone();
         }
         let matching = self.tokenizer.skipped_tokens().filter(|(id, text)| {
             *id < self.vocabulary
                 && !self.stop_ids.contains(id)
+                && !format.is_some_and(|of| of.is_framing(text) || of.markers().calls.contains(text))
                 && stops.iter().any(|stop| text.contains(stop))
         });
         let mut ids: Vec<u32> = matching.map(|(id, _)| id).collect();
@@ -302,7 +310,7 @@ impl Frontend {
             let problem = format!("times the prompts' tokens must not exceed {PROMPT_TOKENS_MAX}");
             return Err(ApiError::invalid("n", problem));
         }
-        let stop_ids = self.stop_ids_with(&options.stops);
+        let stop_ids = self.stop_ids_with(&options.stops, rules.format);
         let (is_chat, rules, mut choices) = (rules.is_chat, Arc::new(rules), Vec::new());
         for (ids, echo) in prompts {
             let room = self.context - ids.len();
@@ -322,7 +330,7 @@ impl Frontend {
                     logprobs: options.logprobs,
                     scores_prompt: !echo.offsets.is_empty(),
                     constraint: decoder
-                        .constraint(grammar.map(|grammar| grammar.fork(rules.phase))),
+                        .constraint(grammar.map(|grammar| grammar.fork(rules.grammar_phase()))),
                     hashes_logits: false,
                 };
                 choices.push((request, decoder));
@@ -335,7 +343,19 @@ impl Frontend {
             choices: choices.len(),
             prompt_tokens,
         };
-        Ok(PreparedGeneration { choices, summary, grammar: v1::TextRules::default() })
+        Ok(PreparedGeneration { choices, summary, rules: self.wire_rules(&rules) })
+    }
+
+    /// Returns the rules for another machine, without the grammar.
+    fn wire_rules(&self, rules: &ChoiceRules) -> v1::TextRules {
+        let wire = v1::TextRules { is_chat: rules.is_chat, ..Default::default() };
+        // An older worker knows no output format, and would find stop sequences in the reasoning. It
+        // therefore gets none, and the decoder discards the text after the first one.
+        if rules.format.is_some() && (rules.stops.is_empty() || !self.tokenizer.is_extended()) {
+            return wire;
+        }
+        let reasoning = wire_phase(rules.format, rules.phase).into();
+        v1::TextRules { stops: rules.stops.to_vec(), reasoning, ..wire }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     error::{ApiError, ApiResult, excerpt},
-    generation::reasoning_gate::ReasoningGate,
+    generation::{marked_grammar::MarkedGrammar, reasoning_gate::ReasoningGate},
     request::{
         schema::{Schema, elements::TEXT_RULE},
         tools::ToolUse,
@@ -79,9 +79,9 @@ impl GrammarSource {
         })
     }
 
-    pub(super) fn into_rules(self) -> v1::TextRules {
+    pub(super) fn add_to(self, rules: v1::TextRules) -> v1::TextRules {
         let trigger = self.trigger.as_deref().unwrap_or_default().to_owned();
-        v1::TextRules { grammar: self.lark, prefill: self.prefill, trigger, ..Default::default() }
+        v1::TextRules { grammar: self.lark, prefill: self.prefill, trigger, ..rules }
     }
 
     /// Returns the grammar that a chat request needs, if it needs one.
@@ -95,6 +95,13 @@ impl GrammarSource {
         let answer = answer.map(|schema| schema.to_lark(false)).transpose()?;
         let has_strict = tools.callable.iter().any(|function| function.is_strict);
         let (mut prefill, mut trigger, mut param) = (String::new(), None, "tools");
+        if let Some(output) = tokenizer.output_format() {
+            if answer.is_none() && !tools.is_required && !has_strict {
+                return Ok(None);
+            }
+            let marked = MarkedGrammar { output, phase, tokenizer };
+            return Self::marked(&marked, answer, tools, format).map(Some);
+        }
         let lark = match (answer, tools.callable.as_slice()) {
             (Some(answer), []) => {
                 param = "response_format";
@@ -119,6 +126,34 @@ impl GrammarSource {
             (None, _) => return Ok(None),
         };
         Ok(Some(Self { lark, param, prefill, trigger }))
+    }
+
+    /// Returns the grammar of a model with an output format. `answer` is the answer's Lark expression.
+    fn marked(
+        marked: &MarkedGrammar<'_>,
+        answer: Option<String>,
+        tools: &ToolUse,
+        format: CallFormat,
+    ) -> ApiResult<Self> {
+        let (mut param, mut trigger) = ("tools", None);
+        let has_tokens = matches!(format.syntax, CallSyntax::Quoted | CallSyntax::Addressed);
+        let lark = if tools.callable.is_empty() {
+            param = "response_format";
+            marked.with_text(&answer.unwrap_or_default())?
+        } else if has_tokens {
+            marked.with_calls(answer.as_deref(), tools, format, CALLS_MAX)?
+        } else {
+            let start = match answer {
+                Some(answer) => marked.with_text(&format!("{answer} | calls"))?,
+                None if tools.is_required => marked.with_text("calls")?,
+                None => {
+                    trigger = Some(format.trigger.into());
+                    "start: calls\n".to_owned()
+                }
+            };
+            start + &call_rules(tools, format, marked.tokenizer)?
+        };
+        Ok(Self { lark, param, prefill: String::new(), trigger })
     }
 }
 
@@ -161,6 +196,9 @@ fn call_rules(
             }
             CallSyntax::Elements => {
                 format!("{} arguments_{index} {}", literal(&head), literal(FUNCTION_CLOSE))
+            }
+            CallSyntax::Quoted | CallSyntax::Addressed => {
+                return Err(ApiError::internal("these calls need the grammar of an output format"));
             }
         });
         let (parameters, is_lenient) = (&function.parameters, !function.is_strict);

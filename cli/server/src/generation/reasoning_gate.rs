@@ -3,7 +3,10 @@
 use llguidance::toktrie::{TokEnv, TokTrie};
 use matrixai_inference::TokenConstraint;
 use matrixai_proto::v1;
-use matrixai_texts::reasoning::{REASONING_OPEN, ReasoningPhase, ReasoningSplitter};
+use matrixai_texts::{
+    output_format::OutputFormat,
+    reasoning::{REASONING_OPEN, ReasoningPhase, ReasoningSplitter},
+};
 use std::borrow::Cow;
 
 /// The texts that may separate the reasoning from the answer, as a single token.
@@ -91,18 +94,28 @@ fn ids_of(trie: &TokTrie, texts: &[&str]) -> Vec<u32> {
     (0..trie.vocab_size() as u32).filter(has_text).collect()
 }
 
-pub(super) const fn wire_phase(phase: ReasoningPhase) -> v1::Reasoning {
-    match phase {
-        ReasoningPhase::Undecided => v1::Reasoning::Optional,
-        ReasoningPhase::Reasoning => v1::Reasoning::Open,
-        ReasoningPhase::Gap | ReasoningPhase::Answer => v1::Reasoning::None,
+pub(super) const fn wire_phase(format: Option<OutputFormat>, phase: ReasoningPhase) -> v1::Reasoning {
+    match (format, phase) {
+        (None, ReasoningPhase::Undecided) => v1::Reasoning::Optional,
+        (None, ReasoningPhase::Reasoning) => v1::Reasoning::Open,
+        (None, ReasoningPhase::Gap | ReasoningPhase::Answer) => v1::Reasoning::None,
+        (Some(OutputFormat::Mistral), ReasoningPhase::Reasoning) => v1::Reasoning::MistralOpen,
+        (Some(OutputFormat::Mistral), _) => v1::Reasoning::Mistral,
+        (Some(OutputFormat::Gemma), ReasoningPhase::Reasoning) => v1::Reasoning::GemmaOpen,
+        (Some(OutputFormat::Gemma), _) => v1::Reasoning::Gemma,
+        (Some(OutputFormat::Harmony), _) => v1::Reasoning::Harmony,
     }
 }
 
-pub(super) const fn first_phase(wire: v1::Reasoning) -> ReasoningPhase {
+pub(super) const fn first_phase(wire: v1::Reasoning) -> (Option<OutputFormat>, ReasoningPhase) {
     match wire {
-        v1::Reasoning::Optional => ReasoningPhase::Undecided,
-        v1::Reasoning::Open => ReasoningPhase::Reasoning,
-        v1::Reasoning::None => ReasoningPhase::Answer,
+        v1::Reasoning::Optional => (None, ReasoningPhase::Undecided),
+        v1::Reasoning::Open => (None, ReasoningPhase::Reasoning),
+        v1::Reasoning::None => (None, ReasoningPhase::Answer),
+        v1::Reasoning::Mistral => (Some(OutputFormat::Mistral), ReasoningPhase::Undecided),
+        v1::Reasoning::MistralOpen => (Some(OutputFormat::Mistral), ReasoningPhase::Reasoning),
+        v1::Reasoning::Gemma => (Some(OutputFormat::Gemma), ReasoningPhase::Undecided),
+        v1::Reasoning::GemmaOpen => (Some(OutputFormat::Gemma), ReasoningPhase::Reasoning),
+        v1::Reasoning::Harmony => (Some(OutputFormat::Harmony), ReasoningPhase::Undecided),
     }
 }

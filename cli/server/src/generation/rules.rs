@@ -36,10 +36,10 @@ impl TextConstraints for FrontendRules {
             _ => refusal_during_generation(error),
         })?;
         let (is_chat, stops) = (rules.is_chat, rules.stops.as_slice().into());
-        let phase = first_phase(rules.reasoning());
-        let rules = Arc::new(ChoiceRules { is_chat, phase, stops, ..ChoiceRules::default() });
+        let (format, phase) = first_phase(rules.reasoning());
+        let rules = Arc::new(ChoiceRules { is_chat, format, phase, stops, ..ChoiceRules::default() });
         Ok(Box::new(RuleConstraint {
-            grammar: grammar.as_ref().map(|grammar| grammar.fork(phase)),
+            grammar: grammar.as_ref().map(|grammar| grammar.fork(rules.grammar_phase())),
             decoder: ChoiceDecoder::new(0, rules, prompt, Echo::default()),
             tokenizer: Arc::clone(&self.0.tokenizer),
         }))

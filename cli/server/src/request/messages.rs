@@ -8,7 +8,7 @@ use crate::{
 use matrixai_texts::{
     FrontendVersion,
     conversation::ConversationTurn,
-    records::{ASSISTANT, SYSTEM, TOOL, USER},
+    records::{ASSISTANT, MEDIA_REFUSAL, SYSTEM, TOOL, USER, is_media},
     surrogates,
     tool_calls::ToolCall,
 };
@@ -121,7 +121,7 @@ pub(super) fn read_content(param: Param, types: &[&'static str]) -> ApiResult<St
     }
     let read_part = |part: Param| {
         let mut fields = part.object()?;
-        let kind = fields.require("type")?.one_of(types)?;
+        let kind = read_part_type(&fields.require("type")?, types)?;
         let text = fields.require(if kind == "refusal" { kind } else { "text" })?.string()?;
         // LangChain labels the parts of the messages that it has assembled from a stream.
         fields.accept(&["id", "index"]);
@@ -131,6 +131,15 @@ pub(super) fn read_content(param: Param, types: &[&'static str]) -> ApiResult<St
     };
     let parts = param.list(CONTENT_PARTS_MAX)?.into_iter().map(read_part);
     Ok(parts.collect::<ApiResult<Vec<_>>>()?.join("\n"))
+}
+
+/// Reads the type of a content part, which must be one of `types`.
+pub(super) fn read_part_type(kind: &Param, types: &[&'static str]) -> ApiResult<&'static str> {
+    if kind.version >= FrontendVersion::V3 && kind.value.as_str().is_some_and(is_media) {
+        let problem = format!("is {}, but {MEDIA_REFUSAL}", excerpt(&kind.value));
+        return Err(ApiError { code: "unsupported_value", ..kind.invalid(problem) });
+    }
+    kind.one_of(types)
 }
 
 fn read_call(param: Param) -> ApiResult<(String, ToolCall)> {

@@ -7,7 +7,7 @@ use crate::{
         builtin_tools::{client_tool, leave_out},
         chat::{ChatRequest, read_effort, read_named_schema, read_template_settings},
         fields::{Fields, Param},
-        messages::{check_results, drop_attribution, read_arguments, read_content},
+        messages::{check_results, drop_attribution, read_arguments, read_content, read_part_type},
         options::{GenerationOptions, read_stops},
         schema::Schema,
         tool_output::{part_text, read_tool_output},
@@ -94,7 +94,7 @@ fn read_message(
             continue;
         }
         let mut block = block.object()?;
-        match block.require("type")?.one_of(types)? {
+        match read_part_type(&block.require("type")?, types)? {
             TEXT => texts.push(block.require(TEXT)?.string()?),
             "thinking" => turn.reasoning.push_str(&block.require("thinking")?.string()?),
             "tool_use" => {

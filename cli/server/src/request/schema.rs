@@ -5,6 +5,7 @@
 //! error, and for the shapes on which it needs unbounded time or memory.
 
 pub(crate) mod elements;
+pub(crate) mod quoted;
 mod unions;
 
 use crate::{

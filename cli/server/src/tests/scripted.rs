@@ -11,7 +11,7 @@ use crate::{
 use matrixai_answers::{ModelShape, text::TextConstraints};
 use matrixai_model::gguf;
 use matrixai_proto::v1::{self, AnswerEnd};
-use matrixai_texts::tokenizer::ModelTokenizer;
+use matrixai_texts::tokenizer::{ModelTextFiles, ModelTokenizer};
 use serde_json::Value;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -44,16 +44,19 @@ impl ScriptedServer {
     }
 
     pub(super) fn with_worker(template: &str, special_tokens: &[&str], is_old: bool) -> Self {
-        let files = files_with(template, special_tokens);
-        let shape = ModelShape::Decoder(gguf::decoder(&decoder_weights()).unwrap());
+        Self::with_files(&files_with(template, special_tokens), false, is_old)
+    }
+
+    pub(super) fn with_files(files: &ModelTextFiles, is_extended: bool, is_old: bool) -> Self {
+        let shape = shape(is_extended);
         let machine = Arc::new(ScriptedMachine {
-            tokenizer: ModelTokenizer::new(&files).unwrap(),
-            rules: text_constraints(&serde_json::to_vec(&files).unwrap(), VOCABULARY).unwrap(),
+            tokenizer: ModelTokenizer::new(files).unwrap(),
+            rules: text_constraints(&serde_json::to_vec(files).unwrap(), VOCABULARY).unwrap(),
             script: Mutex::default(),
             prompt: Mutex::default(),
             is_old,
         });
-        let frontend = ModelFrontend::new(&shape, &files, CONTEXT, Default::default()).unwrap();
+        let frontend = ModelFrontend::new(&shape, files, CONTEXT, Default::default()).unwrap();
         let model = ServedModel::Remote {
             name: DECODER.to_owned(),
             frontend,
@@ -72,6 +75,13 @@ impl ScriptedServer {
     pub(super) fn last_prompt(&self) -> String {
         self.machine.prompt.lock().unwrap().clone()
     }
+}
+
+/// Returns the shape of the test decoder, or of the same one within a multimodal model.
+pub(super) fn shape(is_extended: bool) -> ModelShape {
+    let mut decoder = gguf::decoder(&decoder_weights()).unwrap();
+    decoder.features.extensions.nested = is_extended;
+    ModelShape::Decoder(decoder)
 }
 
 impl RemoteModel for ScriptedMachine {
