@@ -22,6 +22,7 @@ mod projection;
 mod rounding;
 mod rows;
 mod sampling;
+mod softmax;
 mod stored;
 mod thread_pool;
 mod tile;

@@ -27,18 +27,25 @@ vectorised! {
         if from.is_transposed {
             return pack_columns::<V>(from.transposed(), to, step);
         }
-        let lines = to.as_chunks_mut().0;
+        let (lines, ahead) = (to.as_chunks_mut().0, prefetch_distance(from, 4));
         for k in 0..from.rows() {
             let row = from.row(k);
             // The matrix's rows are several memory pages apart, which defeats the hardware
             // prefetcher.
-            let later = row.as_ptr().wrapping_add(4 * from.stride);
+            let later = row.as_ptr().wrapping_add(ahead);
             sweep!(row.len(), at => {
                 V::prefetch(later.wrapping_add(at.start));
                 lines[k + at.start / LANES * (step / LANES)] = at.load::<V>(row).to_array();
             });
         }
     }
+}
+
+/// Returns the distance in elements at which later rows are prefetched. It is at least this many rows,
+/// and more of the short rows of an attention head.
+#[inline(always)]
+fn prefetch_distance(matrix: Matrix<'_>, rows: usize) -> usize {
+    (if matrix.columns() <= BLOCK / 2 { 16 } else { rows }) * matrix.stride
 }
 
 /// Packs the rows of `from` as columns.
@@ -59,7 +66,7 @@ fn pack_eight<V: Lanes, const LANE: usize>(
     first: usize,
     lines: &mut [[f32; LANES]],
 ) {
-    let (mut columns, later) = ([&[][..]; 8], 8 * from.stride);
+    let (mut columns, later) = ([&[][..]; 8], prefetch_distance(from, 8));
     for i in 0..8 {
         columns[i] = &from.row((first + LANE + i).min(from.rows() - 1))[..lines.len()];
     }

@@ -33,20 +33,6 @@ pub enum Factor<'a> {
     StoredTransposed(StoredMatrix<'a>),
 }
 
-/// The part of a product that causal attention can skip. The number is the position of the first
-/// query.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum CausalMask {
-    /// Under causal attention, the product's results for keys after the query's position are never
-    /// read.
-    Result(usize),
-    /// The left operand is queries × keys, and is zero for keys after the query's position.
-    Left(usize),
-    /// The left operand is the transpose of that in `Left`. This is valid only for accumulating
-    /// products.
-    LeftTransposed(usize),
-}
-
 /// The matrix product `out[i][j] = Σ left[i][k] · right[k][j]`. The sum over k is split into
 /// blocks, each accumulated from +0 with fused multiply-add, and the block sums are added in order
 /// to +0 (§2.9).
@@ -58,7 +44,6 @@ pub struct Product<'a> {
     start: SumStart,
     fused: bool,
     ends: Option<&'a [usize]>,
-    triangle: Option<CausalMask>,
 }
 
 /// A thread's scratch buffers for matrix products, reused between calls.
@@ -125,7 +110,7 @@ impl<'a> Product<'a> {
             left.columns() == right.shape().0 && left.columns() > 0,
             "the factors of a product agree"
         );
-        Self { left, right, start: SumStart::Zero, fused: true, ends: None, triangle: None }
+        Self { left, right, start: SumStart::Zero, fused: true, ends: None }
     }
 
     /// Describes the product of two unpacked matrices.
@@ -168,10 +153,6 @@ impl<'a> Product<'a> {
                 && ends.is_sorted_by(|a, b| a < b)
         );
         Self { ends: Some(ends), ..self }
-    }
-
-    pub(super) const fn within(self, triangle: CausalMask) -> Self {
-        Self { triangle: Some(triangle), ..self }
     }
 
     /// Computes the product on the calling thread, and calls `record_ops` every few million
@@ -241,16 +222,7 @@ impl<'a> Product<'a> {
                     }
                     for rows in pieces(band.clone(), TILE_ROWS) {
                         for block in blocks {
-                            let (depth, width) = self.needed(
-                                top + rows.start..top + rows.end,
-                                block,
-                                column,
-                                columns.len(),
-                            );
-                            if depth.is_empty() || width == 0 {
-                                continue;
-                            }
-                            let depth = depth.start - terms.start..depth.end - terms.start;
+                            let depth = block.start - terms.start..block.end - terms.start;
                             let strip = Strip {
                                 panels: &panels[depth.start * LANES..],
                                 panel_step,
@@ -262,8 +234,7 @@ impl<'a> Product<'a> {
                                     self.start
                                 },
                             };
-                            let out =
-                                &mut out.part(rows.clone(), columns.start..columns.start + width);
+                            let out = &mut out.part(rows.clone(), columns.clone());
                             if self.fused {
                                 instructions.fused_strip(&strip, out);
                             } else {
@@ -276,28 +247,6 @@ impl<'a> Product<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Returns the terms of `block`, and the number of the `width` columns from `column`, that
-    /// these rows need under the causal mask.
-    fn needed(
-        &self,
-        rows: Range<usize>,
-        block: &Range<usize>,
-        column: usize,
-        width: usize,
-    ) -> (Range<usize>, usize) {
-        match self.triangle {
-            None => (block.clone(), width),
-            Some(CausalMask::Result(first)) => (
-                block.clone(),
-                width.min((first + rows.end).saturating_sub(column).next_multiple_of(LANES)),
-            ),
-            Some(CausalMask::Left(first)) => (block.start..block.end.min(first + rows.end), width),
-            Some(CausalMask::LeftTransposed(first)) => {
-                (block.start.max(rows.start.saturating_sub(first))..block.end, width)
-            }
-        }
     }
 }
 

@@ -1,10 +1,10 @@
-//! The row-wise operators: sums, LayerNorm and RMSNorm, activation functions, softmax, RoPE and
-//! AdamW (§2.9).
+//! The row-wise operators: sums, LayerNorm and RMSNorm, activation functions, RoPE and AdamW
+//! (§2.9).
 //!
 //! Each performs the operations of the definition in the same order, 16 elements at a time. All of
 //! them panic if a row is too short.
 
-use super::lanes::{LANES, Lanes, Window, sweep, vectorised};
+use super::lanes::{Lanes, sweep, vectorised};
 
 /// The number of elements of a row that are summed in one set of lanes. The partial sums of a
 /// longer row are added in order.
@@ -166,44 +166,6 @@ vectorised! {
         }
     }
 
-    /// Replaces the first `seen` elements of a row with the softmax of `scale` times them, and the
-    /// rest with +0. The row's length must be a multiple of 16. Returns the largest scaled element
-    /// and the sum of the exponentials.
-    pub fn softmax<V>(row: &mut [f32], seen: usize, scale: f32) -> (f32, f32) {
-        let (row, later) = row.split_at_mut(seen.next_multiple_of(LANES));
-        let mut tops = V::splat(f32::NEG_INFINITY);
-        sweep!(seen, at => {
-            let whole = Window { length: LANES, ..at };
-            let x = at.padded(whole.load::<V>(row) * V::splat(scale), f32::NEG_INFINITY);
-            whole.store(x, row);
-            tops = larger(tops, x);
-        });
-        for half in [8, 4, 2, 1] {
-            tops = larger(tops, tops.upper(half));
-        }
-        let top = tops.to_array()[0];
-        for x in row.as_chunks_mut().0 {
-            *x = exp(V::from_array(*x) - V::splat(top)).to_array();
-        }
-        let total = sum::<V>(row);
-        for x in row.as_chunks_mut().0 {
-            *x = (V::from_array(*x) / V::splat(total)).to_array();
-        }
-        later.fill(0.0);
-        (top, total)
-    }
-
-    /// The backward pass of softmax, which turns dP into dS = (P · (dP − `mean`)) · `scale`. Rows
-    /// have the same layout as in [`Self::softmax`].
-    pub(crate) fn softmax_backward<V>(row: &mut [f32], seen: usize, p: &[f32], mean: f32, scale: f32) {
-        sweep!(seen, at => {
-            let whole = Window { length: LANES, ..at };
-            let slope = whole.load::<V>(p) * (whole.load::<V>(row) - V::splat(mean)) * V::splat(scale);
-            whole.store(at.padded(slope, 0.0), row);
-        });
-        row[seen.next_multiple_of(LANES)..].fill(0.0);
-    }
-
     /// Applies one AdamW step and resets the gradients to +0. Returns whether all weights are still
     /// finite.
     pub fn adamw<V>(step: &AdamStep, weights: &mut [f32], gradients: &mut [f32], first: &mut [f32], second: &mut [f32]) -> bool {
@@ -260,12 +222,6 @@ pub(super) fn fold<V: Lanes>(mut lanes: V) -> f32 {
     lanes.to_array()[0]
 }
 
-/// Returns the lane-wise maximum, ignoring a NaN in `x`.
-#[inline(always)]
-fn larger<V: Lanes>(top: V, x: V) -> V {
-    top.if_below(x, x, top)
-}
-
 /// Returns e^x for x ≤ 0, and +0 below −40.
 #[inline(always)]
 #[allow(clippy::excessive_precision)] // the constants as published
@@ -274,7 +230,8 @@ pub(super) fn exp<V: Lanes>(x: V) -> V {
     let rounder = V::splat(12_582_912.0);
     let rounded = x * V::splat(std::f32::consts::LOG2_E) + rounder;
     let k = rounded - rounder;
-    let r = (x - k * V::splat(0.693_359_375)) - k * V::splat(-2.121_944_40e-4);
+    // The first product is exact, so fusing it changes no bit.
+    let r = k.mul_add(V::splat(-0.693_359_375), x) - k * V::splat(-2.121_944_40e-4);
     let mut y = V::splat(1.987_569_150_0e-4);
     for term in [
         1.398_199_950_7e-3,

@@ -59,6 +59,8 @@ pub(super) struct ThreadScratch {
     pub(super) int8: Int8Scratch,
     /// The attention weights and their gradients.
     pub(super) scores: [Floats; 2],
+    /// The packed operands of attention.
+    pub(super) packed: [Floats; 3],
 }
 
 impl ThreadPool {
@@ -247,14 +249,6 @@ impl ThreadContext<'_> {
     /// Returns `Stopped` if the throttle cancels the computation.
     pub fn record_ops(&mut self, ops: usize) -> Result<(), Stopped> {
         (self.record_ops)(ops)
-    }
-
-    pub(super) fn multiply(
-        &mut self,
-        product: Product<'_>,
-        out: MatrixMut<'_>,
-    ) -> Result<(), Stopped> {
-        product.compute(self.instructions, out, &mut self.scratch.product, self.record_ops)
     }
 }
 

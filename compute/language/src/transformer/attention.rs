@@ -196,19 +196,25 @@ impl LayerAttention {
                 }
             }
         }
+        // Threads then work on different sums, so that few terms are held back.
+        tasks.sort_by_key(|(_, (_, turn), _)| *turn);
         scope.each(tasks.into_iter(), |thread, ((rows, past, head, block), (sum, turn), to)| {
             let [out, g] = [out, g].map(|all| {
                 let own = rows.start + block.start..rows.start + block.end;
                 Matrix::new(all, self.heads * width).part(own, self.columns(head))
             });
-            let mut terms = [(past + block.end) * width; 2].map(Floats::zeros);
-            let [keys, values] = terms.each_mut().map(|all| MatrixMut::new(all, width));
+            let sums = || sums[sum].lock().unwrap_or_else(PoisonError::into_inner);
+            let (mut totals, seen) = (sums().take_totals(turn), past + block.end);
+            let mut terms = [if totals.is_some() { 0 } else { seen * width }; 2].map(Floats::zeros);
+            let [keys, values] = match &mut totals {
+                Some(totals) => totals.each_mut().map(|all| all.part(0..seen, 0..width)),
+                None => terms.each_mut().map(|all| MatrixMut::new(all, width)),
+            };
             let ((queries, own), joined) = (self.split(qkv, rows.clone()), &mut Default::default());
             let path = Path { queries, prefix: self.split(qkv, 0..past).1, own };
             let inputs = self.inputs(path, (head, block), joined);
             inputs.backward(thread, out, g, HeadGradients { queries: to, keys, values })?;
-            let mut sums = sums[sum].lock().unwrap_or_else(PoisonError::into_inner);
-            sums.add(thread.instructions, turn, terms);
+            sums().add(thread.instructions, turn, terms, totals);
             Ok(())
         })
     }
@@ -283,7 +289,8 @@ impl LayerAttention {
 /// The gradients of one head's keys and values. The definition adds the terms of the heads that share
 /// them and of those heads' blocks of queries in order, so terms that are computed early are held back.
 struct OrderedSums<'a> {
-    totals: [MatrixMut<'a>; 2],
+    /// The totals, unless the task whose turn it is adds to them in place.
+    totals: Option<[MatrixMut<'a>; 2]>,
     next_turn: usize,
     early: BTreeMap<usize, [Floats; 2]>,
 }
@@ -293,13 +300,26 @@ impl<'a> OrderedSums<'a> {
         for total in &mut totals {
             (0..total.rows()).for_each(|row| total.row(row).fill(0.0));
         }
-        Self { totals, next_turn: 0, early: BTreeMap::new() }
+        Self { totals: Some(totals), next_turn: 0, early: BTreeMap::new() }
     }
 
-    fn add(&mut self, simd: InstructionSet, turn: usize, terms: [Floats; 2]) {
+    /// Lends the totals to a task whose turn has come.
+    fn take_totals(&mut self, turn: usize) -> Option<[MatrixMut<'a>; 2]> {
+        self.totals.take_if(|_| turn == self.next_turn)
+    }
+
+    /// Ends a task, which has either computed separate terms or added to the totals that it returns.
+    fn add(
+        &mut self,
+        simd: InstructionSet,
+        turn: usize,
+        terms: [Floats; 2],
+        totals: Option<[MatrixMut<'a>; 2]>,
+    ) {
         self.early.insert(turn, terms);
+        self.totals = self.totals.take().or(totals);
         while let Some(terms) = self.early.remove(&self.next_turn) {
-            for (total, terms) in self.totals.iter_mut().zip(&terms) {
+            for (total, terms) in self.totals.iter_mut().flatten().zip(&terms) {
                 for (row, terms) in terms.chunks(total.columns()).enumerate() {
                     simd.add(total.row(row), terms);
                 }
