@@ -12,7 +12,7 @@ use super::{
         activations::ActivationGroup,
         format::{GROUP, WeightFormat},
         matrix::{RowPrefetcher, StoredMatrix},
-        requantised::{BUNDLE_TOKENS, Int8Block, STRIP_OUTPUTS},
+        requantised::{BUNDLE_TOKENS, BlockWeights, Int8Block, STRIP_OUTPUTS},
     },
     thread_pool::{PoolScope, ThreadContext},
 };
@@ -157,7 +157,7 @@ impl PoolScope<'_> {
         let bundles = pieces(0..tokens, BUNDLE_TOKENS).map(|rows| x.part(rows, 0..terms));
         let bundles: Vec<_> = bundles.zip(activations.chunks_mut(BUNDLE_TOKENS * groups)).collect();
         self.each(bundles.into_iter(), |thread, (x, to)| {
-            thread.instructions.quantise(x, to);
+            thread.instructions.quantise_for_int8(x, to);
             thread.record_ops(OPS_PER_ACTIVATION * x.rows() * terms)
         })?;
 
@@ -195,18 +195,30 @@ impl Int8Task<'_> {
     ) -> Result<(), Stopped> {
         let Int8Scratch { mut quantised, mut sums } = std::mem::take(&mut thread.scratch.int8);
         let (tokens, strips) = (self.out.rows(), self.outputs.len().div_ceil(STRIP_OUTPUTS));
-        sums.fit(tokens * strips * STRIP_OUTPUTS).fill(0.0);
+        sums.fit(tokens * strips * STRIP_OUTPUTS);
+        let has_whole_strips = self.outputs.len().is_multiple_of(STRIP_OUTPUTS);
         if continues {
             self.each_sum(&mut sums, |sums, out| sums[..out.len()].copy_from_slice(out));
         }
         let (all_terms, all_outputs) = self.factor.shape();
         for terms in pieces(0..all_terms, BLOCK) {
             let (simd, packing) = (thread.instructions, &mut thread.scratch.product);
-            // The stride has an extra cache line, as that of a floating-point product does.
-            let panel_step = (terms.len() + 1) * LANES;
-            let panels = packing.panels.fit(strips * STRIP_OUTPUTS / LANES * panel_step);
-            let part = (terms.clone(), self.outputs.clone());
-            self.factor.pack(simd, part, (panels, panel_step), &mut packing.widened);
+            let weights = match *self.factor {
+                Factor::Stored(matrix) | Factor::StoredTransposed(matrix)
+                    if simd.quantises_in_place(&matrix) =>
+                {
+                    let is_transposed = matches!(self.factor, Factor::StoredTransposed(_));
+                    BlockWeights::Bf16 { matrix, output: self.outputs.start, is_transposed }
+                }
+                _ => {
+                    // The stride has an extra cache line, as that of a floating-point product does.
+                    let step = (terms.len() + 1) * LANES;
+                    let panels = packing.panels.fit(strips * STRIP_OUTPUTS / LANES * step);
+                    let part = (terms.clone(), self.outputs.clone());
+                    self.factor.pack(simd, part, (panels, step), &mut packing.widened);
+                    BlockWeights::Packed { panels, step }
+                }
+            };
             // A single thread continues with the next outputs, and others at least share its L3.
             let Range { start, end } = self.outputs;
             let upcoming = match all_terms - terms.end {
@@ -221,22 +233,24 @@ impl Int8Task<'_> {
                 ],
             };
             simd.multiply_int8(Int8Block {
-                panels,
-                panel_step,
+                weights,
+                strips,
                 terms: terms.len(),
                 activations,
                 tokens,
                 first_group: terms.start / GROUP,
                 upcoming,
                 sums: &mut sums,
+                is_first: terms.start == 0 && !continues,
+                out: (has_whole_strips && terms.end == all_terms)
+                    .then(|| self.out.part(0..tokens, 0..end - start)),
                 quantised: &mut quantised,
             });
             thread.record_ops((tokens + 2 * OPS_PER_FETCH) * terms.len() * self.outputs.len())?;
         }
-        self.each_sum(&mut sums, |sums, out| match out.first_chunk_mut() {
-            Some(whole) => *whole = *sums,
-            None => out.copy_from_slice(&sums[..out.len()]),
-        });
+        if !has_whole_strips {
+            self.each_sum(&mut sums, |sums, out| out.copy_from_slice(&sums[..out.len()]));
+        }
         thread.scratch.int8 = Int8Scratch { quantised, sums };
         Ok(())
     }

@@ -51,8 +51,10 @@ pub struct InstructionSet(Detected);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detected {
-    /// VNNI changes only the integer products. A CPU that has it lists both variants, so that its
-    /// tests cover both.
+    /// AMX and VNNI change only the integer products. A CPU that has them lists the variants without
+    /// them too, so that its tests cover all.
+    #[cfg(target_arch = "x86_64")]
+    Avx512Amx,
     #[cfg(target_arch = "x86_64")]
     Avx512Vnni,
     #[cfg(target_arch = "x86_64")]
@@ -73,6 +75,8 @@ impl InstructionSet {
         #[cfg(target_arch = "x86_64")]
         let avx512 = avx2 && is_x86_feature_detected!("avx512f");
         let all = [
+            #[cfg(target_arch = "x86_64")]
+            (Detected::Avx512Amx, avx512 && super::stored::amx::is_available()),
             #[cfg(target_arch = "x86_64")]
             (Detected::Avx512Vnni, avx512 && is_x86_feature_detected!("avx512vnni")),
             #[cfg(target_arch = "x86_64")]
@@ -197,7 +201,7 @@ macro_rules! vectorised {
                 match self.detected() {
                     #[cfg(target_arch = "x86_64")]
                     // SAFETY: AVX-512 support was detected.
-                    Detected::Avx512Vnni | Detected::Avx512 => unsafe { avx512($($arg),*) },
+                    Detected::Avx512Amx | Detected::Avx512Vnni | Detected::Avx512 => unsafe { avx512($($arg),*) },
                     #[cfg(target_arch = "x86_64")]
                     // SAFETY: AVX2 support was detected.
                     Detected::Avx2 => unsafe { avx2($($arg),*) },

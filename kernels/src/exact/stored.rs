@@ -6,6 +6,8 @@
 //! weights are quantised as they are read.
 
 pub(super) mod activations;
+#[cfg(target_arch = "x86_64")]
+pub(super) mod amx;
 pub(super) mod dispatch;
 mod float_kernel;
 pub(super) mod format;

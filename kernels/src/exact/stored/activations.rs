@@ -63,18 +63,27 @@ impl ActivationGroup {
         (weights.scale * self.scale).mul_add(dot as f32, sum)
     }
 
-    /// Works like [`ActivationGroup::new`], given the results of [`scale_and_factor`].
+    /// Works like [`ActivationGroup::new`], given the results of [`scale_and_factor`]. Without
+    /// `TOTALS`, the totals are zero.
     #[inline(always)]
-    fn scaled<V: Lanes>(values: &[f32; GROUP], (scale, factor): (f32, f32)) -> Self {
+    fn scaled<V: Lanes, const TOTALS: bool>(
+        values: &[f32; GROUP],
+        (scale, factor): (f32, f32),
+    ) -> Self {
         if factor == 0.0 {
             return Self { scale, ..Self::default() };
         }
-        let (mut codes, mut sums, rounder) = ([0; GROUP], [0.0; 2], V::splat(ROUNDER));
+        let (mut codes, rounder) = ([0; GROUP], V::splat(ROUNDER));
+        let mut halves = [rounder; 2];
         for (half, values) in values.as_chunks().0.iter().enumerate() {
             let rounded = V::from_array(*values) * V::splat(factor) + rounder - rounder;
-            (codes.as_chunks_mut().0[half], sums[half]) = (rounded.to_codes(), fold(rounded));
+            (codes.as_chunks_mut().0[half], halves[half]) = (rounded.to_codes(), rounded);
         }
-        Self::of_codes(codes, scale, sums)
+        if TOTALS {
+            return Self::of_codes(codes, scale, [fold(halves[0]), fold(halves[1])]);
+        }
+        let group = Self::of_codes(codes, scale, [fold(halves[0] + halves[1]), -0.0]);
+        Self { total: 0.0, half_totals: [0.0; 2], ..group }
     }
 
     /// Completes a group, given the sum of each half's codes. Such sums are exact in f32.
@@ -119,27 +128,41 @@ vectorised! {
     /// adjacent in `to`, which is the order in which the kernel reads them. A last group that is
     /// not whole is padded with zeros.
     pub(crate) fn quantise<V>(x: Matrix<'_>, to: &mut [ActivationGroup]) {
-        for token in 0..x.rows() {
-            let (groups, rest) = x.row(token).as_chunks();
-            // Each pass handles several groups, whose long chains of dependencies then overlap.
-            for (piece, groups) in groups.chunks(LANES).enumerate() {
-                let [mut scales, mut factors] = [[0.0; LANES]; 2];
-                for (size, values) in scales.iter_mut().zip(groups) {
-                    *size = largest(values);
-                    // Without the barrier, the compiler vectorises across the groups with gathers.
-                    std::hint::black_box(());
-                }
-                for (scale, factor) in scales.iter_mut().zip(&mut factors) {
-                    (*scale, *factor) = scale_and_factor(*scale);
-                }
-                for (i, values) in groups.iter().enumerate() {
-                    let group = ActivationGroup::scaled::<V>(values, (scales[i], factors[i]));
-                    to[(piece * LANES + i) * x.rows() + token] = group;
-                }
+        quantise::<V, true>(x, to);
+    }
+
+    /// Works like [`Self::quantise`] for weights without offsets, which do not need the totals.
+    pub(crate) fn quantise_for_int8<V>(x: Matrix<'_>, to: &mut [ActivationGroup]) {
+        quantise::<V, false>(x, to);
+    }
+}
+
+#[inline(always)]
+fn quantise<V: Lanes, const TOTALS: bool>(x: Matrix<'_>, to: &mut [ActivationGroup]) {
+    for token in 0..x.rows() {
+        let (groups, rest) = x.row(token).as_chunks();
+        // The next row is often on another memory page, where the hardware prefetcher starts late.
+        let ahead = x.stride;
+        // Each pass handles several groups, whose long chains of dependencies then overlap.
+        for (piece, groups) in groups.chunks(LANES).enumerate() {
+            let [mut scales, mut factors] = [[0.0; LANES]; 2];
+            for (size, values) in scales.iter_mut().zip(groups) {
+                V::prefetch(values.as_ptr().wrapping_add(ahead));
+                V::prefetch(values.as_ptr().wrapping_add(ahead + LANES));
+                *size = largest(values);
+                // Without the barrier, the compiler vectorises across the groups with gathers.
+                std::hint::black_box(());
             }
-            if !rest.is_empty() {
-                to[groups.len() * x.rows() + token] = ActivationGroup::padded(rest);
+            for (scale, factor) in scales.iter_mut().zip(&mut factors) {
+                (*scale, *factor) = scale_and_factor(*scale);
             }
+            for (i, values) in groups.iter().enumerate() {
+                let group = ActivationGroup::scaled::<V, TOTALS>(values, (scales[i], factors[i]));
+                to[(piece * LANES + i) * x.rows() + token] = group;
+            }
+        }
+        if !rest.is_empty() {
+            to[groups.len() * x.rows() + token] = ActivationGroup::padded(rest);
         }
     }
 }

@@ -5,11 +5,11 @@
 use super::{
     activations::ActivationGroup,
     float_kernel::{self, CHAINS, COLUMN_STEP},
-    format::WeightFormat,
+    format::{GROUP, WeightFormat},
     integer_kernel,
     matrix::StoredMatrix,
     reference,
-    requantised::Int8Block,
+    requantised::{Int8Block, RegisterKernel},
     words::{self, ROWS_MAX, Words},
 };
 use crate::exact::{
@@ -43,7 +43,7 @@ macro_rules! kernels_for {
     ($words:ty, $features:literal) => {{
         #[target_feature(enable = $features)]
         fn int8(block: Int8Block<'_>) {
-            block.multiply::<$words>();
+            block.multiply::<$words, RegisterKernel>();
         }
         #[target_feature(enable = $features)]
         fn kernel<const FORMAT: usize>(
@@ -103,7 +103,7 @@ impl InstructionSet {
     fn stored_kernels(self) -> Option<&'static Kernels> {
         match self.detected() {
             #[cfg(target_arch = "x86_64")]
-            Detected::Avx512Vnni if is_x86_feature_detected!("avx512bw") => {
+            Detected::Avx512Amx | Detected::Avx512Vnni if is_x86_feature_detected!("avx512bw") => {
                 Some(kernels_for!(words::x86::Avx512Words<true>, "avx512f,avx512bw,avx512vnni"))
             }
             #[cfg(target_arch = "x86_64")]
@@ -128,11 +128,25 @@ impl InstructionSet {
 
     /// Extends the sums of a product in int8 by one block of terms.
     pub(crate) fn multiply_int8(self, block: Int8Block<'_>) {
+        #[cfg(target_arch = "x86_64")]
+        if self.detected() == Detected::Avx512Amx {
+            // SAFETY: this instruction set exists only if AMX is available.
+            return unsafe { super::amx::multiply(block) };
+        }
         match self.stored_kernels() {
             // SAFETY: the CPU has the kernel's target features.
             Some(kernels) => unsafe { (kernels.int8)(block) },
             None => block.multiply_plainly(),
         }
+    }
+
+    /// Whether a product in int8 can read a matrix without packing it.
+    pub(crate) fn quantises_in_place(self, matrix: &StoredMatrix<'_>) -> bool {
+        matrix.format == WeightFormat::Bf16
+            && matrix.interleaved_head == 0
+            && matrix.rows().is_multiple_of(GROUP)
+            && matrix.columns().is_multiple_of(GROUP)
+            && self.stored_kernels().is_some()
     }
 
     /// Whether [`InstructionSet::multiply_stored`] supports a matrix of floating-point weights.

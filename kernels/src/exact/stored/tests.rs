@@ -109,7 +109,7 @@ fn every_instruction_set_projects_as_the_definition_does() {
             let matrix = StoredMatrix::new(format, &bytes, columns).interleaved(head);
             let x = Matrix::new(&x, columns);
             let expected = bits(&defined(x, &matrix));
-            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1, 2]) {
+            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1, 2, 1]) {
                 let out = project(&mut ThreadPool::new(instructions, threads), x, &[matrix]);
                 assert!(bits(&out) == expected, "{matrix:?}, {tokens} tokens, {instructions:?}");
             }

@@ -29,6 +29,11 @@ pub(super) trait Words: Copy {
     /// # Safety
     /// The 16 bytes of every row must be readable.
     unsafe fn load_transposed(first: *const u8, stride: usize) -> [Self; 4];
+    /// Loads `ROWS` little-endian numbers of 16 bits into the lower halves of the words.
+    ///
+    /// # Safety
+    /// The numbers must be readable.
+    unsafe fn load_halves(first: *const u8) -> Self;
     /// Loads the first `ROWS` floats.
     #[inline(always)]
     fn load(from: &[f32]) -> Self {

@@ -46,7 +46,8 @@ fn every_instruction_set_multiplies_as_the_definition_does() {
     for format in WeightFormat::ALL {
         let odd = if format.is_quantised() { format.block().0 } else { 75 };
         let many = if format == WeightFormat::Bf16 { 541 } else { 41 };
-        for (tokens, rows, columns, head) in [(1, 300, 256, 12), (many, 37, odd, 0), (5, 8, 512, 0)]
+        for (tokens, rows, columns, head) in
+            [(1, 300, 256, 12), (many, 37, odd, 0), (5, 8, 512, 0), (37, 288, 256, 0)]
         {
             let bytes = weights(&mut rng, format, rows * columns);
             let matrix = StoredMatrix::new(format, &bytes, columns).interleaved(head);
@@ -59,7 +60,7 @@ fn every_instruction_set_multiplies_as_the_definition_does() {
                 false => defined(x, w.transposed()),
             };
             let expected = [bits(&forward), bits(&defined(g, w))];
-            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1, 2]) {
+            for (instructions, threads) in InstructionSet::available().zip([3, 2, 1, 2, 1]) {
                 let pool = &mut ThreadPool::new(instructions, threads);
                 let found = [(x, Factor::StoredTransposed(matrix)), (g, Factor::Stored(matrix))]
                     .map(|(x, factor)| bits(&multiply(pool, x, &[factor])));

@@ -70,6 +70,12 @@ impl Words for NeonWords {
     }
 
     #[inline(always)]
+    unsafe fn load_halves(first: *const u8) -> Self {
+        // SAFETY: NEON support was detected, and the caller guarantees that the bytes are readable.
+        unsafe { Self(vmovl_u16(vreinterpret_u16_u8(vld1_u8(first)))) }
+    }
+
+    #[inline(always)]
     fn look_up(self, table: &[i8; 16]) -> Self {
         // SAFETY: NEON support was detected, and the table has 16 bytes.
         unsafe {

@@ -97,6 +97,12 @@ impl Words for Avx2Words {
     }
 
     #[inline(always)]
+    unsafe fn load_halves(first: *const u8) -> Self {
+        // SAFETY: AVX2 support was detected, and the caller guarantees that the bytes are readable.
+        unsafe { Self(_mm256_cvtepu16_epi32(_mm_loadu_si128(first.cast()))) }
+    }
+
+    #[inline(always)]
     fn look_up(self, table: &[i8; 16]) -> Self {
         // SAFETY: AVX2 support was detected, and the table has 16 bytes.
         unsafe {
@@ -237,6 +243,12 @@ impl<const VNNI: bool> Words for Avx512Words<VNNI> {
                 Self(_mm512_unpackhi_epi64(ab_high, cd_high)),
             ]
         }
+    }
+
+    #[inline(always)]
+    unsafe fn load_halves(first: *const u8) -> Self {
+        // SAFETY: AVX-512 support was detected, and the caller guarantees that the bytes are readable.
+        unsafe { Self(_mm512_cvtepu16_epi32(_mm256_loadu_si256(first.cast()))) }
     }
 
     #[inline(always)]
