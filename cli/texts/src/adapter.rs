@@ -9,6 +9,19 @@ use matrixai_protocol::language::{Decoder, E12, Family, Lora, Projection};
 use serde_json::{Value, json};
 
 const ALL: &str = "all-linear";
+/// The parts of the regular expression that selects modules only in the decoder of a multimodal
+/// model. Its towers have modules of the same names, for which an adapter has no weights.
+const NESTED_PATTERN: [&str; 2] = [r"model\.language_model\.layers\.\d+\.(", ")"];
+/// The modules of a multimodal model that text never passes through.
+const TOWERS: [&str; 7] = [
+    "audio_tower",
+    "embed_audio",
+    "embed_vision",
+    "mtp",
+    "multi_modal_projector",
+    "vision_tower",
+    "visual",
+];
 /// PEFT's default for both the LoRA rank and alpha.
 const PEFT_DEFAULT: u32 = 8;
 /// The largest alpha that a job may have.
@@ -37,8 +50,8 @@ pub struct AdapterConfig {
     /// rsLoRA adapter is converted to it.
     pub alpha_e12: u64,
     /// The names of the model's modules that the LoRA adapter applies to, in the form that
-    /// [`targets`] resolves. The list is empty if the config selects them by a regular expression or
-    /// excludes some, and [`modules_of_tensors`] then finds them.
+    /// [`targets`] resolves. The list is empty if the config excludes some or selects them by a regular
+    /// expression other than that of [`config_json`], and [`modules_of_tensors`] then finds them.
     pub targets: Vec<String>,
     /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
@@ -46,26 +59,41 @@ pub struct AdapterConfig {
 
 /// The way in which a model divides and names the linear layers of a block. A [`Family`] converts
 /// to its usual layout, and a [`Decoder`] to its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ModuleLayout {
+    naming: ModuleNaming,
+    /// The projections that occur in at least one block, in ascending order.
+    projections: Vec<Projection>,
+    /// Whether the blocks belong to the decoder of a multimodal model.
+    is_nested: bool,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ModuleLayout {
+enum ModuleNaming {
     Gpt2,
     Llama,
-    /// Llama's layout with `qkv_proj` and `gate_up_proj`, as in Phi-3.
+    /// Llama's names with `qkv_proj` and `gate_up_proj`, as in Phi-3.
     Fused,
 }
 
 impl From<Family> for ModuleLayout {
     fn from(family: Family) -> Self {
-        match family {
-            Family::Gpt2 => Self::Gpt2,
-            Family::Llama => Self::Llama,
-        }
+        let naming = match family {
+            Family::Gpt2 => ModuleNaming::Gpt2,
+            Family::Llama => ModuleNaming::Llama,
+        };
+        Self { naming, projections: family.projections().to_vec(), is_nested: false }
     }
 }
 
 impl From<&Decoder> for ModuleLayout {
     fn from(decoder: &Decoder) -> Self {
-        if decoder.features.fused_projections { Self::Fused } else { decoder.family.into() }
+        let usual = Self::from(decoder.family).naming;
+        Self {
+            naming: if decoder.features.fused_projections { ModuleNaming::Fused } else { usual },
+            projections: decoder.projections(),
+            is_nested: decoder.features.extensions.nested,
+        }
     }
 }
 
@@ -102,7 +130,7 @@ impl AdapterConfig {
                 names.iter().map(|name| name.as_str().map(str::to_owned)).collect()
             }
             Value::String(pattern) if pattern == ALL => Some(vec![ALL.to_owned()]),
-            Value::String(_) => Some(Vec::new()),
+            Value::String(pattern) => Some(paths_of_nested_pattern(pattern).unwrap_or_default()),
             _ => None,
         };
         let rank = entries.integer("r")?.unwrap_or(PEFT_DEFAULT);
@@ -141,7 +169,13 @@ pub fn config_json(
     base: &str,
     revision: Option<&str>,
 ) -> String {
-    let (layout, whole) = (layout.into(), lora.alpha_e12.is_multiple_of(E12));
+    let (layout, whole): (ModuleLayout, _) = (layout.into(), lora.alpha_e12.is_multiple_of(E12));
+    let modules = if layout.is_nested {
+        let paths: Vec<_> = lora.targets.iter().map(|of| path(layout.naming, *of)).collect();
+        json!(NESTED_PATTERN.join(&paths.join("|").replace('.', r"\.")))
+    } else {
+        json!(names(layout.clone(), &lora.targets))
+    };
     let config = json!({
         "peft_type": "LORA",
         "task_type": "CAUSAL_LM",
@@ -150,18 +184,20 @@ pub fn config_json(
         "r": lora.rank,
         "lora_alpha": if whole { json!(lora.alpha_e12 / E12) } else { json!(lora.alpha_e12 as f64 / E12 as f64) },
         "lora_dropout": 0.0,
-        "target_modules": names(layout, &lora.targets),
-        "fan_in_fan_out": layout == ModuleLayout::Gpt2,
+        "target_modules": modules,
+        "fan_in_fan_out": layout.naming == ModuleNaming::Gpt2,
         "bias": "none",
         "inference_mode": true,
     });
     file_text(config)
 }
 
-/// Returns the paths of the modules that an adapter with tensors of these names applies to.
+/// Returns the paths of the modules that an adapter with tensors of these names applies to. Those in
+/// the towers of a multimodal model are left out, because they have no effect on text.
 #[must_use]
 pub fn modules_of_tensors<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
-    names.filter_map(|name| name.strip_suffix(".lora_A.weight")).map(str::to_owned).collect()
+    let modules = names.filter_map(|name| name.strip_suffix(".lora_A.weight"));
+    modules.filter(|module| !is_in_tower(module)).map(str::to_owned).collect()
 }
 
 /// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of
@@ -170,21 +206,18 @@ pub fn modules_of_tensors<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Strin
 /// # Errors
 /// Fails if a name matches no projection.
 pub fn targets(layout: impl Into<ModuleLayout>, wanted: &[String]) -> Result<Vec<Projection>> {
-    let layout = layout.into();
+    let layout: ModuleLayout = layout.into();
     let ends = |path: &str, end: &str| format!(".{path}").ends_with(&format!(".{end}"));
     let matches_projection = |name: &str, projection: Projection| {
-        let path = path(layout, projection);
-        name == ALL || ends(path, name) || ends(name, path)
+        let path = path(layout.naming, projection);
+        name == ALL || ends(path, name) || (ends(name, path) && !is_in_tower(name))
     };
-    let all = match layout {
-        ModuleLayout::Llama => Family::Llama.projections(),
-        ModuleLayout::Gpt2 | ModuleLayout::Fused => Family::Gpt2.projections(),
-    };
+    let all = &layout.projections;
     if let Some(name) = wanted
         .iter()
         .find(|name| !all.iter().any(|projection| matches_projection(name, *projection)))
     {
-        let known = names(layout, all).join(", ");
+        let known = names(layout.clone(), all).join(", ");
         return Err(TextError::new(format!(
             "{:?} is not a LoRA target in this model, which has {known}",
             quoted(name)
@@ -200,16 +233,28 @@ pub fn targets(layout: impl Into<ModuleLayout>, wanted: &[String]) -> Result<Vec
 /// Returns the shortest PEFT module names that match exactly these projections (linear layers).
 #[must_use]
 pub fn names(layout: impl Into<ModuleLayout>, projections: &[Projection]) -> Vec<&'static str> {
-    let layout = layout.into();
-    let paths = projections.iter().map(|projection| path(layout, *projection));
+    let layout: ModuleLayout = layout.into();
+    let paths = projections.iter().map(|projection| path(layout.naming, *projection));
     paths
         .map(|path| path.rsplit('.').next().filter(|last| *last != "c_proj").unwrap_or(path))
         .collect()
 }
 
-const fn path(layout: ModuleLayout, projection: Projection) -> &'static str {
-    use ModuleLayout::{Fused, Gpt2, Llama};
-    match (layout, projection) {
+/// Returns the paths in a regular expression that [`config_json`] has written.
+fn paths_of_nested_pattern(pattern: &str) -> Option<Vec<String>> {
+    let [start, end] = NESTED_PATTERN;
+    let paths = pattern.strip_prefix(start)?.strip_suffix(end)?.replace(r"\.", ".");
+    let is_known = |text: &str| Projection::ALL.iter().any(|of| path(ModuleNaming::Llama, *of) == text);
+    paths.split('|').map(|text| is_known(text).then(|| text.to_owned())).collect()
+}
+
+fn is_in_tower(module: &str) -> bool {
+    module.split('.').any(|part| TOWERS.contains(&part))
+}
+
+const fn path(naming: ModuleNaming, projection: Projection) -> &'static str {
+    use ModuleNaming::{Fused, Gpt2, Llama};
+    match (naming, projection) {
         (Gpt2, Projection::Query | Projection::Key | Projection::Value) => "attn.c_attn",
         (Gpt2, Projection::Output) => "attn.c_proj",
         (Gpt2, Projection::Gate | Projection::Up) => "mlp.c_fc",
@@ -223,5 +268,10 @@ const fn path(layout: ModuleLayout, projection: Projection) -> &'static str {
         (Llama, Projection::Gate) => "mlp.gate_proj",
         (Llama, Projection::Up) => "mlp.up_proj",
         (Llama | Fused, Projection::Down) => "mlp.down_proj",
+        (_, Projection::DeltaInput) => "linear_attn.in_proj_qkv",
+        (_, Projection::DeltaGate) => "linear_attn.in_proj_z",
+        (_, Projection::DeltaBeta) => "linear_attn.in_proj_b",
+        (_, Projection::DeltaDecay) => "linear_attn.in_proj_a",
+        (_, Projection::DeltaOutput) => "linear_attn.out_proj",
     }
 }

@@ -1,19 +1,23 @@
 //! Reads and writes a model's `config.json` in the formats of `transformers` 4 and 5. Absent
 //! entries take that library's defaults.
 
+mod experts;
+mod layers;
 mod llama;
-mod model_types;
+mod nested;
+mod refusals;
 mod rope;
 mod writing;
 
-pub(crate) use model_types::DEFAULT_ROPE_THETA;
+pub(crate) use matrixai_model::families::DEFAULT_ROPE_THETA;
+pub(crate) use nested::with_text_entries;
 
 use crate::{
     entries::{Entries, file_text, object},
-    error::{Result, TextError, quoted},
+    error::{Result, TextError},
 };
+use matrixai_model::families::{FAMILIES, ModelFamily};
 use matrixai_protocol::language::{Decoder, E12, Family};
-use model_types::MODEL_TYPES;
 use serde_json::{Value, json};
 
 /// The ignored entries, which concern storage, initialisation, other model heads or generation. The
@@ -31,26 +35,19 @@ const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_token
      torchscript transformers.js_config typical_p use_bfloat16 use_cache attn_implementation \
      cache_implementation full_attn_mod interpolate_factor";
 const IGNORED_PREFIXES: [&str; 3] = ["_", "summary_", "unsloth_"];
-const IGNORED_SUFFIXES: [&str; 3] = ["_token_id", "_token_ids", "_version"];
+const IGNORED_SUFFIXES: [&str; 4] = ["_token_id", "_token_ids", "_token_index", "_version"];
 /// The flags in a model's `config.json` that must be false, because enabling them changes the
 /// computation.
-const MUST_BE_FALSE: [&str; 8] = [
+const MUST_BE_FALSE: [&str; 7] = [
     "add_cross_attention",
     "is_encoder_decoder",
     "lm_head_bias",
     "rope_interleaved",
     "scale_attn_by_inverse_layer_idx",
-    "use_bidirectional_attention",
     "use_mrope",
     "use_sliding_window",
 ];
 const DROPOUTS: [&str; 4] = ["attention_dropout", "attn_pdrop", "embd_pdrop", "resid_pdrop"];
-/// The kinds of models that are not supported, each with the entries that reveal it.
-const UNSUPPORTED: [(&str, &[&str]); 3] = [
-    ("multimodal models", &["vision_config", "audio_config", "audio_processor", "text_config"]),
-    ("mixture-of-experts models with shared experts", &["n_routed_experts", "n_shared_experts"]),
-    ("models with soft-capping", &["attn_logit_softcapping", "final_logit_softcapping"]),
-];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelConfig {
@@ -68,41 +65,52 @@ impl ModelConfig {
     /// unsupported way.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
-        for (models, names) in UNSUPPORTED {
-            if let Some(name) = names.iter().find(|name| entries.take(name).is_some()) {
-                return Err(TextError::new(format!(
-                    "`{name}` is set, but {models} are not supported"
-                )));
-            }
-        }
         let name = entries.text("model_type")?.unwrap_or_default();
-        let decoder = match MODEL_TYPES.iter().find(|model_type| model_type.name == name) {
-            Some(model_type) => llama::read(&mut entries, model_type)?,
-            None if name == "gpt2" => gpt2(&mut entries)?,
-            None => {
-                let known = MODEL_TYPES.each_ref().map(|model_type| model_type.name).join(", ");
-                return Err(TextError::new(format!(
-                    "`model_type` is {:?}; the supported types are gpt2, {known}",
-                    quoted(&name)
-                )));
-            }
-        };
-        MUST_BE_FALSE.iter().try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
-        entries.require_one_of("pruned_heads", &[json!({})])?;
-        entries.require_one_of("quantization_config", &[])?;
+        if FAMILIES.iter().any(|family| family.multimodal_type == Some(name.as_str())) {
+            let (family, text) = nested::decoder_entries(entries, &name)?;
+            let mut config = Self::of_family(text, family)
+                .map_err(|error| TextError::new(format!("in `{}`, {error}", nested::TEXT_CONFIG)))?;
+            config.decoder.features.extensions.nested = true;
+            return Ok(config);
+        }
+        if let Some(family) = FAMILIES.iter().find(|family| family.model_type == name) {
+            return Self::of_family(entries, family);
+        }
+        refusals::refuse_kinds(&mut entries, None)?;
+        if name != "gpt2" {
+            return Err(refusals::unknown_type(&name));
+        }
+        Self::checked(gpt2(&mut entries)?, entries)
+    }
+
+    fn of_family(mut entries: Entries, family: &ModelFamily) -> Result<Self> {
+        refusals::refuse_kinds(&mut entries, Some(family))?;
+        Self::checked(llama::read(&mut entries, family)?, entries)
+    }
+
+    /// Validates a decoder, and checks the entries that remain after it has been read.
+    fn checked(decoder: Decoder, mut entries: Entries) -> Result<Self> {
+        refusals::refuse_variants(&mut entries)?;
         decoder.validate().map_err(TextError::new)?;
         entries.require_one_of(
             "layer_types",
             &[json!(vec!["full_attention"; decoder.layers as usize])],
         )?;
         let dropout = entries.any_positive(&DROPOUTS)?;
-        entries.finish(|name, _| {
-            IGNORED.split(' ').any(|harmless| harmless == name)
-                || IGNORED_PREFIXES.iter().any(|start| name.starts_with(start))
-                || IGNORED_SUFFIXES.iter().any(|end| name.ends_with(end))
-        })?;
+        check_remaining(entries)?;
         Ok(Self { decoder, dropout })
     }
+}
+
+/// Fails unless these entries are harmless in every model.
+fn check_remaining(mut entries: Entries) -> Result<()> {
+    MUST_BE_FALSE.iter().try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
+    entries.require_one_of("pruned_heads", &[json!({})])?;
+    entries.finish(|name, _| {
+        IGNORED.split(' ').any(|harmless| harmless == name)
+            || IGNORED_PREFIXES.iter().any(|start| name.starts_with(start))
+            || IGNORED_SUFFIXES.iter().any(|end| name.ends_with(end))
+    })
 }
 
 /// Returns the `config.json` of a decoder that uses `eos_id` as both its BOS and EOS token.
@@ -134,6 +142,9 @@ pub fn with_f32_dtype(json: &str) -> Result<String> {
     let mut config = object(json)?;
     for name in ["dtype", "torch_dtype"] {
         config.entry(name).and_modify(|dtype| *dtype = json!("float32"));
+        if let Some(dtype) = config.get_mut(nested::TEXT_CONFIG).and_then(|of| of.get_mut(name)) {
+            *dtype = json!("float32");
+        }
     }
     // `auto_map` is removed, because it names Python files that the output directory does not
     // contain.

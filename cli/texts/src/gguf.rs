@@ -12,11 +12,14 @@ use crate::{
         GENERATION_CONFIG, ModelTextFiles, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, add_tool_template,
     },
 };
-use matrixai_model::gguf::GgufMetadata;
+use matrixai_model::{
+    families::{GgufArchitecture, gguf_architectures},
+    gguf::GgufMetadata,
+};
 use pipeline::Pipeline;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokens::{END_TOKENS, TokenKind, TokenList};
+use tokens::{TokenKind, TokenList, is_end_token};
 
 /// The contents of `tokenizer.json`. The vocabulary and the merges are borrowed, because building a
 /// JSON tree of them would take longer than the rest of a model's start.
@@ -48,8 +51,13 @@ struct BpeModel<'a> {
 /// # Errors
 /// Fails if the tokenizer is of an unsupported kind, exceeds a limit or is inconsistent.
 pub fn text_files(metadata: &GgufMetadata<'_>, vocabulary: u32) -> Result<ModelTextFiles> {
-    let Some(pipeline) = Pipeline::of(metadata)? else { return Ok(ModelTextFiles::new()) };
-    let tokens = TokenList::read(metadata, vocabulary)?;
+    let (name, usual) = (metadata.text("general.architecture")?, GgufArchitecture::usual(""));
+    let known = gguf_architectures().find(|(_, architecture)| Some(architecture.name) == name);
+    let architecture = known.map_or(&usual, |(_, architecture)| architecture);
+    let Some(pipeline) = Pipeline::of(metadata, architecture)? else {
+        return Ok(ModelTextFiles::new());
+    };
+    let tokens = TokenList::read(metadata, architecture, vocabulary)?;
     let special = |role: &str, sentencepiece_default: Option<u32>| {
         let id = metadata.integer(&format!("tokenizer.ggml.{role}_token_id"))?;
         let id = id.or(sentencepiece_default.filter(|_| pipeline.is_sentencepiece));
@@ -72,7 +80,7 @@ pub fn text_files(metadata: &GgufMetadata<'_>, vocabulary: u32) -> Result<ModelT
             byte_fallback: pipeline.is_sentencepiece,
             ignore_merges: pipeline.ignores_merges,
             vocab: &tokens,
-            merges: if pipeline.is_sentencepiece {
+            merges: if pipeline.merges_by_score {
                 tokens.merges_from_scores(metadata)?
             } else {
                 tokens.listed_merges(metadata)?
@@ -91,10 +99,10 @@ pub fn text_files(metadata: &GgufMetadata<'_>, vocabulary: u32) -> Result<ModelT
     }
     let named = [eos, special("eot", None)?, special("eom", None)?].into_iter().flatten();
     let recognised =
-        tokens.of_kind(TokenKind::Control).filter(|(_, text)| END_TOKENS.contains(text));
+        tokens.of_kind(TokenKind::Control).filter(|(_, text)| is_end_token(architecture, text));
     let mut eos_ids = Vec::new();
-    for (id, _) in named.chain(recognised) {
-        if !eos_ids.contains(&id) {
+    for (id, text) in named.chain(recognised) {
+        if !eos_ids.contains(&id) && !architecture.continuing_tokens.contains(&text) {
             eos_ids.push(id);
         }
     }

@@ -4,6 +4,7 @@
 //! A setting that changes the model's computation is refused by the reader of its file instead.
 
 use crate::{
+    config::with_text_entries,
     encoder::{MODULES, SENTENCE_CONFIG},
     entries::{object, same},
     error::quoted,
@@ -75,7 +76,7 @@ pub fn of_decoder(files: &ModelTextFiles) -> Vec<UnappliedSettings> {
         _ => is_empty(value) || (same(value, &json!(0)) && !name.ends_with("_token_id")),
     };
     let file = if files.contains_key(GENERATION_CONFIG) { GENERATION_CONFIG } else { CONFIG };
-    let mut generation = entries(files, file);
+    let mut generation = with_text_entries(entries(files, file));
     generation.retain(|name, value| {
         let affects_generation = match file {
             CONFIG => is_among(name, NEUTRAL_AT_ONE) || is_among(name, LEGACY_GENERATION),

@@ -6,12 +6,15 @@
 
 mod architecture;
 mod decoder;
+mod layers;
 mod metadata;
 mod parts;
 mod random;
+mod random_settings;
 mod rotary;
 mod table;
 mod value;
+mod weights;
 mod writer;
 
 pub use decoder::{decoder, decoder_of_parts};

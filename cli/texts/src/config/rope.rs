@@ -4,18 +4,19 @@
 //! The factors become part of a job's spec, so they are computed with `libm`, which gives the same
 //! values on every machine.
 
-use super::model_types::ModelType;
 use crate::{
-    entries::{Entries, unsupported},
+    entries::{Entries, object, unsupported},
     error::{Result, TextError, quoted},
 };
-use matrixai_protocol::language::{AttentionKind, E12};
+use matrixai_model::families::{ModelFamily, PartialRope};
+use matrixai_protocol::language::{AttentionKind, E12, QueryScaling};
 use serde_json::{Map, Value, json};
 use std::f64::consts::TAU;
 
 pub(super) const FULL: &str = "full_attention";
 pub(super) const SLIDING: &str = "sliding_attention";
 const ORIGINAL_POSITIONS: &str = "original_max_position_embeddings";
+const FRACTION: &str = "partial_rotary_factor";
 
 /// The RoPE of a model's layers. The windows of both kinds are still 0.
 pub(super) struct Rope {
@@ -23,11 +24,13 @@ pub(super) struct Rope {
     pub(super) sliding: AttentionKind,
     /// The context length, which LongRoPE lowers.
     pub(super) positions: u32,
+    pub(super) query_scaling: Option<QueryScaling>,
 }
 
 /// The values outside a group of RoPE parameters on which the group depends.
+#[derive(Clone, Copy)]
 struct Surroundings<'a> {
-    model_type: &'a ModelType,
+    family: &'a ModelFamily,
     head_width: u32,
     positions: u32,
     original_positions: Option<u32>,
@@ -41,39 +44,50 @@ struct Scaling {
 }
 
 /// Reads all RoPE entries. `transformers` 4 has `rope_theta` next to `rope_scaling`, and version 5
-/// has both in `rope_parameters`.
+/// has both in `rope_parameters`. The widths are those of the heads with full attention and of those
+/// with a sliding window.
 pub(super) fn read(
     entries: &mut Entries,
-    model_type: &ModelType,
-    head_width: u32,
+    family: &ModelFamily,
+    [head_width, sliding_width]: [u32; 2],
     positions: u32,
 ) -> Result<Rope> {
+    let default_fraction = match family.partial_rope {
+        PartialRope::Leading { default } => default,
+        PartialRope::Unsupported | PartialRope::Proportional => 1.0,
+    };
     let surroundings = Surroundings {
-        model_type,
+        family,
         head_width,
         positions,
-        original_positions: entries.integer(ORIGINAL_POSITIONS)?.or(model_type.original_positions),
-        rotary_fraction: rotary_fraction(entries, model_type)?.unwrap_or(1.0),
+        original_positions: entries.integer(ORIGINAL_POSITIONS)?.or(family.original_positions),
+        rotary_fraction: rotary_fraction(entries, family)?.unwrap_or(default_fraction),
     };
     let (mut parameters, scaling) =
         (entries.group("rope_parameters")?, entries.group("rope_scaling")?);
+    if parameters.is_empty() && scaling.is_empty() {
+        parameters = object(family.rope_parameters)?;
+    }
     let name = if scaling.is_empty() { "rope_parameters" } else { "rope_scaling" };
     let mut sliding = None;
-    if let Some(default) = model_type.local_rope_theta {
+    if let Some(default) = family.local_rope_theta {
         let base = base(entries, "rope_local_base_freq")?.unwrap_or(default);
         let mut groups = Entries::from(parameters);
         parameters = groups.group(FULL)?;
-        sliding = Some(surroundings.kind("rope_parameters", groups.group(SLIDING)?, base)?);
+        let local = Surroundings { head_width: sliding_width, ..surroundings };
+        sliding = Some(local.kind("rope_parameters", groups.group(SLIDING)?, base)?);
         groups.finish(|_, _| false).map_err(|error| within("rope_parameters", &error))?;
     }
     if scaling.contains_key("type") {
         parameters.remove("rope_type");
     }
     parameters.extend(scaling);
-    let base = base(entries, "rope_theta")?.unwrap_or(model_type.rope_theta);
+    let base = base(entries, "rope_theta")?.unwrap_or(family.rope_theta);
+    let query_scaling =
+        surroundings.query_scaling(&mut parameters).map_err(|error| within(name, &error))?;
     let full = surroundings.kind(name, parameters, base)?;
     let sliding = sliding.unwrap_or_else(|| full.clone());
-    Ok(Rope { positions: full.1.min(sliding.1), full: full.0, sliding: sliding.0 })
+    Ok(Rope { positions: full.1.min(sliding.1), full: full.0, sliding: sliding.0, query_scaling })
 }
 
 /// Returns the group of RoPE parameters that describes `kind`. Scaling is written as LongRoPE with
@@ -92,6 +106,20 @@ pub(super) fn parameters(kind: &AttentionKind, positions: u32) -> Option<Value> 
 }
 
 impl Surroundings<'_> {
+    /// Removes the scaling of the queries from a group of parameters.
+    fn query_scaling(&self, group: &mut Map<String, Value>) -> Result<Option<QueryScaling>> {
+        const BETA: &str = "llama_4_scaling_beta";
+        if !self.family.scales_queries {
+            return Ok(None);
+        }
+        // The original length stays in the group, because YaRN needs it too.
+        let mut copy = Entries::from(group.clone());
+        group.remove(BETA);
+        let Some(beta_e12 @ 1..) = copy.e12(BETA)? else { return Ok(None) };
+        let original = self.original_positions.or(copy.integer(ORIGINAL_POSITIONS)?);
+        Ok(Some(QueryScaling { beta_e12, period: original.unwrap_or(self.positions) }))
+    }
+
     /// Reads the group of parameters called `name`. The result includes the context length.
     fn kind(
         &self,
@@ -103,8 +131,15 @@ impl Surroundings<'_> {
     }
 
     fn read_group(&self, mut group: Entries, default_base: u64) -> Result<(AttentionKind, u32)> {
+        for name in self.family.ignored {
+            group.take(name);
+        }
+        let rope_type = group.text("rope_type")?.or(group.text("type")?);
+        let is_proportional = self.family.partial_rope == PartialRope::Proportional
+            && rope_type.as_deref() == Some("proportional");
+        let proportion = if is_proportional { group.positive(FRACTION)? } else { None };
         let fraction =
-            rotary_fraction(&mut group, self.model_type)?.unwrap_or(self.rotary_fraction);
+            rotary_fraction(&mut group, self.family)?.unwrap_or(self.rotary_fraction);
         let mut kind = AttentionKind::full(
             (f64::from(self.head_width) * fraction) as u32,
             base(&mut group, "rope_theta")?.unwrap_or(default_base),
@@ -115,10 +150,11 @@ impl Surroundings<'_> {
             .unwrap_or(self.positions);
         let (pairs, mut positions) = (kind.rotary_width as usize / 2, self.positions);
         let extension = f64::from(self.positions) / f64::from(original);
-        let scaling = match group.text("rope_type")?.or(group.text("type")?).as_deref() {
+        let scaling = match rope_type.as_deref() {
+            _ if is_proportional => proportional(&mut group, pairs, proportion.unwrap_or(1.0))?,
             None | Some("default") => Scaling { period_factors: Vec::new(), magnitude: 1.0 },
             Some(name)
-                if name == "longrope" || self.model_type.longrope_aliases.contains(&name) =>
+                if name == "longrope" || self.family.longrope_aliases.contains(&name) =>
             {
                 // Beyond the original length, `transformers` switches the whole sequence to the
                 // long factors. A token's result would then depend on the tokens after it.
@@ -147,6 +183,18 @@ impl Surroundings<'_> {
         }
         Ok((kind, positions))
     }
+}
+
+/// Computes proportional RoPE, which rotates only a proportion of the pairs. The others have the
+/// factor 0.
+fn proportional(group: &mut Entries, pairs: usize, proportion: f64) -> Result<Scaling> {
+    if proportion > 1.0 {
+        return Err(unsupported(FRACTION, &json!(proportion)));
+    }
+    let rotated = (proportion * pairs as f64) as usize;
+    let mut period_factors = vec![group.positive("factor")?.unwrap_or(1.0); rotated];
+    period_factors.resize(pairs, 0.0);
+    Ok(Scaling { period_factors, magnitude: 1.0 })
 }
 
 /// Computes Llama 3.1's scaling, which stretches the pairs that complete few turns within the
@@ -223,10 +271,11 @@ fn base(entries: &mut Entries, name: &str) -> Result<Option<u64>> {
     entries.take(name).map(whole).transpose()
 }
 
-fn rotary_fraction(entries: &mut Entries, model_type: &ModelType) -> Result<Option<f64>> {
-    match entries.positive("partial_rotary_factor")? {
-        Some(fraction) if fraction > 1.0 || (fraction < 1.0 && !model_type.has_partial_rope) => {
-            Err(unsupported("partial_rotary_factor", &json!(fraction)))
+fn rotary_fraction(entries: &mut Entries, family: &ModelFamily) -> Result<Option<f64>> {
+    let may_be_partial = matches!(family.partial_rope, PartialRope::Leading { .. });
+    match entries.positive(FRACTION)? {
+        Some(fraction) if fraction > 1.0 || (fraction < 1.0 && !may_be_partial) => {
+            Err(unsupported(FRACTION, &json!(fraction)))
         }
         fraction => Ok(fraction),
     }

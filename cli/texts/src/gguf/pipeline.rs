@@ -2,7 +2,7 @@
 //! to the steps in the `tokenizer.json` of the models that use it.
 
 use crate::error::{Result, TextError, quoted};
-use matrixai_model::gguf::GgufMetadata;
+use matrixai_model::{families::GgufArchitecture, gguf::GgufMetadata};
 use serde_json::{Value, json};
 
 /// The character with which SentencePiece writes a space.
@@ -22,25 +22,33 @@ pub(super) struct Pipeline {
     pub(super) decoder: Value,
     /// Whether the tokenizer is SentencePiece BPE with byte fallback instead of byte-level BPE.
     pub(super) is_sentencepiece: bool,
+    /// Whether the merges follow from the scores of the tokens, instead of being listed.
+    pub(super) merges_by_score: bool,
     /// Whether a word that is itself a token is used without applying the merges.
     pub(super) ignores_merges: bool,
     /// Whether a text starts with the BOS token if the file does not say.
     pub(super) adds_bos: bool,
-    is_phi3: bool,
+    markers_strip_space: bool,
 }
 
 impl Pipeline {
     /// Returns `None` if the file has no tokenizer.
-    pub(super) fn of(metadata: &GgufMetadata<'_>) -> Result<Option<Self>> {
+    pub(super) fn of(metadata: &GgufMetadata<'_>, architecture: &GgufArchitecture) -> Result<Option<Self>> {
         match metadata.text("tokenizer.ggml.model")? {
             None | Some("none" | "no_vocab") => Ok(None),
-            Some("llama") => Self::sentencepiece(metadata).map(Some),
+            Some("llama") => Ok(Some(Self {
+                merges_by_score: true,
+                markers_strip_space: architecture.markers_strip_space,
+                ..Self::sentencepiece(metadata, true)?
+            })),
+            Some("gemma4") => Self::sentencepiece(metadata, false).map(Some),
             Some("gpt2") => {
                 Self::byte_level(metadata.text("tokenizer.ggml.pre")?.unwrap_or("default"))
                     .map(Some)
             }
             Some(other) => Err(TextError::new(format!(
-                "its tokenizer `{}` is not supported, only `gpt2` and `llama` are: {ADVICE}",
+                "its tokenizer `{}` is not supported, only `gpt2`, `llama` and `gemma4` are: \
+                 {ADVICE}",
                 quoted(other)
             ))),
         }
@@ -48,10 +56,11 @@ impl Pipeline {
 
     /// Whether this added token absorbs the whitespace after it, as Phi-3's role markers do.
     pub(super) fn strips_space_after(&self, token: &str) -> bool {
-        self.is_phi3 && !["<unk>", "<s>", "<|endoftext|>"].contains(&token)
+        self.markers_strip_space && !["<unk>", "<s>", "<|endoftext|>"].contains(&token)
     }
 
-    fn sentencepiece(metadata: &GgufMetadata<'_>) -> Result<Self> {
+    /// `adds_space` tells whether a text starts with a space if the file does not say.
+    fn sentencepiece(metadata: &GgufMetadata<'_>, adds_space: bool) -> Result<Self> {
         let replace =
             |from, to| json!({ "type": "Replace", "pattern": { "String": from }, "content": to });
         let mut normalizers = vec![replace(" ", SPACE_MARK)];
@@ -60,7 +69,7 @@ impl Pipeline {
             json!({ "type": "ByteFallback" }),
             json!({ "type": "Fuse" }),
         ];
-        if metadata.flag("tokenizer.ggml.add_space_prefix")?.unwrap_or(true) {
+        if metadata.flag("tokenizer.ggml.add_space_prefix")?.unwrap_or(adds_space) {
             normalizers.insert(0, json!({ "type": "Prepend", "prepend": SPACE_MARK }));
             decoders.push(json!({ "type": "Strip", "content": " ", "start": 1, "stop": 0 }));
         }
@@ -69,7 +78,6 @@ impl Pipeline {
             decoder: json!({ "type": "Sequence", "decoders": decoders }),
             is_sentencepiece: true,
             adds_bos: true,
-            is_phi3: metadata.text("general.architecture")? == Some("phi3"),
             ..Self::default()
         })
     }
@@ -82,11 +90,11 @@ impl Pipeline {
             })
         };
         let sequence = |steps: [Value; 2]| json!({ "type": "Sequence", "pretokenizers": steps });
-        // The patterns differ in their words, in the number of digits that stay together, and in
-        // the characters that may follow punctuation.
-        let split = |words: &str, digits: &str, trailing: &str| {
+        // The patterns differ in their words, in the number of digits that stay together, in the
+        // characters that may follow punctuation, and in what does not count as punctuation.
+        let split_with = |words: &str, digits: &str, trailing: &str, letters: &str| {
             let pattern = format!(
-                r"{words}|\p{{N}}{digits}| ?[^\s\p{{L}}\p{{N}}]+[{trailing}]*|{WHITESPACE}"
+                r"{words}|\p{{N}}{digits}| ?[^\s{letters}\p{{N}}]+[{trailing}]*|{WHITESPACE}"
             );
             let step = json!({
                 "type": "Split", "pattern": { "Regex": pattern }, "behavior": "Isolated",
@@ -94,6 +102,8 @@ impl Pipeline {
             });
             sequence([step, bytes(false)])
         };
+        let split =
+            |words: &str, digits: &str, trailing: &str| split_with(words, digits, trailing, r"\p{L}");
         let words = format!(r"{CONTRACTION}|{WORD_PREFIX}\p{{L}}+");
         let cased_words = |suffix: &str| {
             format!(
@@ -117,6 +127,12 @@ impl Pipeline {
                 pipeline.normalizer = json!({ "type": "NFC" });
                 split(&words, "", r"\r\n")
             }
+            // Unlike Qwen2, Qwen3.5 keeps combining marks in their words.
+            "qwen35" => {
+                pipeline.normalizer = json!({ "type": "NFC" });
+                let letters = r"\p{L}\p{M}";
+                split_with(&format!("{CONTRACTION}|{WORD_PREFIX}[{letters}]+"), "", r"\r\n", letters)
+            }
             "tekken" => {
                 (pipeline.ignores_merges, pipeline.adds_bos) = (true, true);
                 split(&cased_words(""), "", r"\r\n/")
@@ -126,7 +142,7 @@ impl Pipeline {
                 return Err(TextError::new(format!(
                     "its pre-tokenizer `{}` is not supported, only those of GPT-2, GPT-4o, Llama \
                      3, \
-                     Qwen2, SmolLM and Tekken are: {ADVICE}",
+                     Qwen2, Qwen3.5, SmolLM and Tekken are: {ADVICE}",
                     quoted(other)
                 )));
             }

@@ -1,13 +1,13 @@
 //! The vocabulary of a GGUF file, and its BPE merges.
 
 use crate::error::{Result, TextError, quoted};
-use matrixai_model::gguf::GgufMetadata;
+use matrixai_model::{families::GgufArchitecture, gguf::GgufMetadata};
 use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 
-/// The tokens that end a text or a turn. GGUF has no list of EOS tokens, so llama.cpp also recognises
+/// The tokens that end a text or a turn in most families. GGUF has no list of EOS tokens, so llama.cpp also recognises
 /// them by their text.
-pub(super) const END_TOKENS: [&str; 7] = [
+const END_TOKENS: [&str; 7] = [
     "<|eot_id|>",
     "<|eom_id|>",
     "<|end_of_text|>",
@@ -49,7 +49,11 @@ pub(super) struct TokenList<'a> {
 }
 
 impl<'a> TokenList<'a> {
-    pub(super) fn read(metadata: &GgufMetadata<'a>, vocabulary: u32) -> Result<Self> {
+    pub(super) fn read(
+        metadata: &GgufMetadata<'a>,
+        architecture: &GgufArchitecture,
+        vocabulary: u32,
+    ) -> Result<Self> {
         let texts = metadata.texts(TOKENS)?.ok_or_else(|| missing(TOKENS))?;
         if texts.len() > vocabulary as usize {
             return Err(TextError::new(format!(
@@ -68,7 +72,8 @@ impl<'a> TokenList<'a> {
             let kind = match code {
                 _ if text.is_empty() => TokenKind::Unused,
                 // Older converters gave other types to some of these, such as Phi-3's `<|end|>`.
-                _ if END_TOKENS.contains(&text) => TokenKind::Control,
+                _ if is_end_token(architecture, text) => TokenKind::Control,
+                _ if architecture.special_tokens.contains(&text) => TokenKind::Control,
                 1 => TokenKind::Normal,
                 2 | 3 => TokenKind::Control,
                 4 => TokenKind::UserDefined,
@@ -93,7 +98,7 @@ impl<'a> TokenList<'a> {
         tokens.filter(move |(_, (_, kind))| *kind == wanted).map(|(id, (text, _))| (id, *text))
     }
 
-    /// Returns the merges that the file lists for byte-level BPE.
+    /// Returns the merges that the file lists.
     pub(super) fn listed_merges(
         &self,
         metadata: &GgufMetadata<'a>,
@@ -152,6 +157,11 @@ impl Serialize for TokenList<'_> {
         let ids = 0..self.tokens.len() as u32;
         serializer.collect_map(ids.filter_map(|id| Some((self.text(id)?, id))))
     }
+}
+
+/// Returns whether a token's text marks an end. An architecture may still continue after it.
+pub(super) fn is_end_token(architecture: &GgufArchitecture, text: &str) -> bool {
+    END_TOKENS.contains(&text) || architecture.end_tokens.contains(&text)
 }
 
 fn missing(key: &str) -> TextError {

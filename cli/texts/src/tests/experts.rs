@@ -11,22 +11,46 @@ use matrixai_protocol::language::{Decoder, LanguageSpec};
 use serde_json::{Map, Value, json};
 
 /// The configs and scores that `bench/peers/experts.py --expected` got from `transformers`.
-const EXPECTED: &str = include_str!("../../tests/data/experts.json");
+pub(super) const EXPECTED: &str = include_str!("../../tests/data/experts.json");
 
-/// Returns the log-probabilities of a fixed text, with the weights of the script's formula.
+/// Yields the numbers from 0 to 1008 from which the scripts' formula derives a tensor's values.
+fn numbers(name: &str, count: usize) -> impl Iterator<Item = usize> + use<> {
+    let seed: usize = name.bytes().enumerate().map(|(i, byte)| i * usize::from(byte)).sum();
+    (0..count).map(move |i| (31 * i * i + 17 * i + seed) % 1009)
+}
+
+/// Yields the values that the scripts' formula gives a tensor of floating-point numbers.
+pub(super) fn weights(name: &str, count: usize) -> impl Iterator<Item = f32> + use<> {
+    let offset = f32::from(name.contains("norm") || name.contains("scal"));
+    numbers(name, count).map(move |number| (number as f32 - 504.0) / 2048.0 + offset)
+}
+
 fn scores(decoder: &Decoder) -> Vec<f32> {
+    let tensors = Plan::new(decoder, None).tensors.into_iter().map(|of| (of.name, of.shape));
+    scores_with(decoder, tensors)
+}
+
+/// Returns the log-probabilities of a fixed text, for a file in which tensors of these names and
+/// shapes follow the scripts' formula.
+pub(super) fn scores_with(
+    decoder: &Decoder,
+    tensors: impl IntoIterator<Item = (String, Vec<usize>)>,
+) -> Vec<f32> {
     let (mut header, mut data) = (Map::new(), Vec::new());
-    for tensor in Plan::new(decoder, None).tensors {
-        let seed: usize =
-            tensor.name.bytes().enumerate().map(|(i, byte)| i * usize::from(byte)).sum();
-        let (start, offset) = (data.len(), f32::from(tensor.name.contains("norm")));
-        data.extend(tensor.range.flat_map(|i| {
-            ((((31 * i * i + 17 * i + seed) % 1009) as f32 - 504.0) / 2048.0 + offset).to_le_bytes()
-        }));
-        header.insert(
-            tensor.name,
-            json!({ "dtype": "F32", "shape": tensor.shape, "data_offsets": [start, data.len()] }),
-        );
+    for (name, shape) in tensors {
+        let (start, count) = (data.len(), shape.iter().product());
+        let dtype = if name.ends_with("_blocks") {
+            data.extend(numbers(&name, count).map(|number| number as u8));
+            "U8"
+        } else if name.ends_with("_scales") {
+            data.extend(numbers(&name, count).map(|number| 121 + (number % 3) as u8));
+            "U8"
+        } else {
+            data.extend(weights(&name, count).flat_map(f32::to_le_bytes));
+            "F32"
+        };
+        let entry = json!({ "dtype": dtype, "shape": shape, "data_offsets": [start, data.len()] });
+        header.insert(name, entry);
     }
     let header = json!(header).to_string().into_bytes();
     let model = Model::load(

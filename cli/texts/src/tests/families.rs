@@ -1,5 +1,9 @@
 //! Tests the model types from `config.json` to logits, and with the entries of published models.
 
+mod extended;
+mod published;
+
+use super::experts::weights;
 use crate::{
     adapter::{self, AdapterConfig},
     config::{self, ModelConfig},
@@ -10,7 +14,7 @@ use matrixai_protocol::language::{
 };
 use serde_json::{Value, json};
 
-/// The configs and logits that `bench/peers/families.py --expected` got from `transformers`.
+/// The configs and results that `bench/peers/families.py --expected` got from `transformers`.
 const EXPECTED: &str = include_str!("../../tests/data/families.json");
 
 fn merged(mut config: Value, changes: Value) -> Value {
@@ -26,6 +30,13 @@ fn parse(config: &Value) -> Decoder {
     let written = config::config_json(&decoder, None);
     assert_eq!(ModelConfig::parse(&written).unwrap().decoder, decoder, "{written}");
     decoder
+}
+
+/// Returns the recorded families that have this kind of result.
+fn recorded(result: &str) -> Vec<Value> {
+    let mut families: Vec<Value> = serde_json::from_str(EXPECTED).unwrap();
+    families.retain(|family| family.get(result).is_some());
+    families
 }
 
 /// Returns the last logits of a fixed text, with the weights of the script's formula.
@@ -52,13 +63,7 @@ fn logits(decoder: Decoder) -> Vec<f32> {
         options: Default::default(),
     };
     let mut model = Transformer::new(&spec, &[], None, &[0; 32], 1).unwrap();
-    let weights = model.layout().iter().flat_map(|tensor| {
-        let seed: usize =
-            tensor.name.bytes().enumerate().map(|(i, byte)| i * usize::from(byte)).sum();
-        let offset = f32::from(tensor.name.contains("norm"));
-        (0..tensor.range.len())
-            .map(move |i| (((31 * i * i + 17 * i + seed) % 1009) as f32 - 504.0) / 2048.0 + offset)
-    });
+    let weights = model.layout().iter().flat_map(|tensor| weights(&tensor.name, tensor.range.len()));
     let weights: Vec<f32> = weights.collect();
     model.restart(&weights);
     let ids: Vec<u32> = (0..24).map(|i| (i * i + i / 3) % 11).collect();
@@ -67,8 +72,8 @@ fn logits(decoder: Decoder) -> Vec<f32> {
 
 #[test]
 fn every_family_has_the_logits_of_transformers() {
-    let families: Vec<Value> = serde_json::from_str(EXPECTED).unwrap();
-    assert_eq!(families.len(), 7);
+    let families = recorded("logits");
+    assert!(families.len() >= 7);
     for family in families {
         let (name, decoder) = (&family["name"], parse(&family["config"]));
         assert_eq!(parse(&family["saved"]), decoder, "{name} in the format of transformers 5");
@@ -223,7 +228,7 @@ fn unsupported_models_are_refused_by_name() {
     );
     for (config, change, words) in [
         (&gemma, json!({ "final_logit_softcapping": 30.0 }), "soft-capping"),
-        (&gemma, json!({ "model_type": "gemma3", "vision_config": {} }), "multimodal"),
+        (&gemma, json!({ "model_type": "paligemma", "vision_config": {} }), "multimodal"),
         (
             &gemma,
             json!({ "model_type": "deepseek_v3", "n_routed_experts": 256 }),

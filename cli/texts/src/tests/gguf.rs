@@ -67,6 +67,49 @@ fn an_end_token_is_recognised_whatever_its_type() {
 }
 
 #[test]
+fn harmony_continues_after_the_end_of_a_message() {
+    let tokens = ["a", "b", "Ġ", "ab", "Ġab", "ba", "<s>", "<|return|>", "<|end|>", "<|call|>", "c"];
+    let ends = |architecture: &str| {
+        let writer = byte_level("gpt-4o").texts("tokenizer.ggml.tokens", &tokens);
+        let model = tokenizer(writer.text("general.architecture", architecture)).unwrap();
+        BTreeSet::from_iter(model.eos_ids().iter().copied())
+    };
+    assert_eq!((ends("gpt-oss"), ends("phi3")), ([7, 9].into(), [7, 8].into()));
+}
+
+#[test]
+fn gemma_4_has_listed_merges_and_special_markers() {
+    let tokens = [
+        "<eos>", "<bos>", "<unk>", "<0xC3>", "<0xA9>", "▁", "a", "b", "▁a", "ab", "<turn|>",
+        "<|tool_response>", "<|channel>",
+    ];
+    let writer = GgufWriter::default()
+        .text("general.architecture", "gemma4")
+        .text("tokenizer.ggml.model", "gemma4")
+        .texts("tokenizer.ggml.tokens", &tokens)
+        .integers("tokenizer.ggml.token_type", &[3, 3, 3, 6, 6, 1, 1, 1, 1, 1, 3, 4, 4])
+        .texts("tokenizer.ggml.merges", &["a b", "▁ a"])
+        .integer("tokenizer.ggml.eos_token_id", 0)
+        .integer("tokenizer.ggml.bos_token_id", 1)
+        .integer("tokenizer.ggml.unknown_token_id", 2);
+    let mut gemma = tokenizer(writer).unwrap();
+    let ids = gemma.encode_text("a ab aé<|channel>").unwrap();
+    assert_eq!(ids, [1, 6, 5, 9, 8, 3, 4, 12]);
+    assert_eq!(gemma.decode(&ids).unwrap(), "a ab aé");
+    assert_eq!(BTreeSet::from_iter(gemma.eos_ids()), [&0, &10, &11].into());
+}
+
+#[test]
+fn qwen_3_5_keeps_combining_marks_in_their_words() {
+    for (name, count) in [("qwen2", 2), ("qwen35", 1)] {
+        let (built, mut words) =
+            (tokenizer(byte_level(name)).unwrap(), PreTokenizedString::from("a\u{301}b"));
+        built.tokenizer.get_pre_tokenizer().unwrap().pre_tokenize(&mut words).unwrap();
+        assert_eq!(words.get_splits(OffsetReferential::Original, OffsetType::Byte).len(), count);
+    }
+}
+
+#[test]
 fn the_template_for_tools_is_read() {
     let file = byte_level("gpt-2")
         .text("tokenizer.chat_template", "a")
@@ -84,6 +127,7 @@ fn each_pre_tokenizer_splits_words_in_its_own_way() {
         ("smollm", "McCoy|'|S| |1|2|3|4|!|\n|/"),
         ("llama-bpe", "McCoy|'S| |123|4|!\n|/"),
         ("qwen2", "McCoy|'S| |1|2|3|4|!\n|/"),
+        ("qwen35", "McCoy|'S| |1|2|3|4|!\n|/"),
         ("tekken", "Mc|Coy|'S| |1|2|3|4|!\n/"),
         ("gpt-4o", "Mc|Coy'S| |123|4|!\n/"),
     ] {

@@ -39,6 +39,9 @@ fn generation_settings_are_named_unless_they_change_nothing() {
     assert!(settings[0].to_string().contains("in generation_config.json are not applied"));
     let legacy = files(&[(CONFIG, json!({ "n_layer": 2, "top_k": 40 }))]);
     assert_eq!(named(&unapplied::of_decoder(&legacy)), ["top_k=40"]);
+    let nested = json!({ "top_k": 40, "top_p": null, "text_config": { "top_k": 9, "top_p": 0.5 } });
+    let settings = unapplied::of_decoder(&files(&[(CONFIG, nested)]));
+    assert_eq!(named(&settings), ["top_k=40, top_p=0.5"]);
 
     let file = GgufWriter::default()
         .number("general.sampling.temp", 0.7)

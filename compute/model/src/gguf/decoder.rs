@@ -1,28 +1,30 @@
 //! Derives a decoder's architecture from a GGUF file. Absent entries take llama.cpp's defaults, and
-//! the choices that GGUF does not record follow that program's model code.
+//! the choices that GGUF does not record come from the description of the model's family.
 
 use super::{
-    architecture::{EMBEDDING, GgufArchitecture, OUTPUT},
+    architecture::{EMBEDDING, OUTPUT},
+    layers::{self, KEY_HEADS, LOCAL_HEAD_WIDTH},
     metadata::missing,
-    rotary::{self, to_e12},
+    rotary::{self, ORIGINAL_CONTEXT, to_e12},
     table::GgufContents,
-    value::{GgufValue, Result, refusal},
+    value::{Result, refusal},
 };
-use crate::file::WeightFile;
+use crate::{families::GgufExperts, file::WeightFile};
 use matrixai_protocol::language::{
-    AttentionKind, Decoder, DecoderFeatures, Experts, Family, Projection,
+    Decoder, ExpertStorage, Experts, Family, MixtureForm, Projection, QueryScaling,
 };
 
+pub(super) const INNER: &str = "feed_forward_length";
+pub(super) const EXPERT_INNER: &str = "expert_feed_forward_length";
+pub(super) const SHARED_EXPERT_INNER: &str = "expert_shared_feed_forward_length";
+pub(super) const LOGIT_CAP: &str = "final_logit_softcapping";
+pub(super) const QUERY_BETA: &str = "attention.temperature_scale";
+pub(super) const SHARED_LAYERS: &str = "attention.shared_kv_layers";
+pub(super) const PER_LAYER_WIDTH: &str = "embedding_length_per_layer_input";
 /// The hyperparameters of unsupported variants, which must be 0 if they are present.
-const MUST_BE_ZERO: [&str; 4] =
-    ["expert_shared_count", "attn_logit_softcapping", "final_logit_softcapping", "attention.scale"];
-/// The default period of Gemma 3's layers: five with a sliding window, and then one without.
-const GEMMA_WINDOW_PERIOD: u32 = 6;
-/// The number of layers of Gemma 3 27B, the only size whose scores are not scaled by its head
-/// width.
-const GEMMA_27B_LAYERS: u32 = 62;
-/// The period of SmolLM3's layers: three with RoPE, and then one without.
-const SMOLLM_ROPE_PERIOD: u32 = 4;
+const MUST_BE_ZERO: [&str; 3] = ["expert_shared_count", "attn_logit_softcapping", "attention.scale"];
+/// The key of files whose matrices expect a Hadamard transform of their inputs.
+const HADAMARD: &str = "prism.hadamard.version";
 
 /// Returns the validated architecture of the model in a GGUF file. No weights are read.
 ///
@@ -41,29 +43,53 @@ pub fn decoder_of_parts(files: &[WeightFile]) -> Result<Decoder> {
     let contents = GgufContents::parse(&parts)?;
     let validate =
         |decoder: &Decoder| decoder.validate().map_err(|error| refusal(error.to_string()));
+    refuse_variants(&contents)?;
     let mut decoder = dimensions(&contents)?;
-    // The first validation bounds the loops over layers and RoPE's pairs.
+    // The first validation bounds the loops over layers.
     validate(&decoder)?;
     let global = rotary::scaled_kind(&contents, &mut decoder)?;
-    set_attention(&contents, &mut decoder, global)?;
+    set_extensions(&contents, &mut decoder)?;
+    layers::set_kinds(&contents, &mut decoder, &global)?;
     validate(&decoder)?;
     Ok(decoder)
 }
 
-fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
-    let architecture = contents.architecture;
+fn refuse_variants(contents: &GgufContents<'_>) -> Result<()> {
     MUST_BE_ZERO.iter().try_for_each(|name| contents.require_neutral(name, 0.0))?;
-    if contents.metadata.flag(&architecture.key("attention.causal"))? == Some(false) {
+    if !contents.architecture.family.caps_logits {
+        contents.require_neutral(LOGIT_CAP, 0.0)?;
+    }
+    if contents.metadata.flag(&contents.architecture.key("attention.causal"))? == Some(false) {
         return Err(refusal("its attention is not causal, so the model cannot generate text"));
     }
-    let (heads, head_width) =
+    if contents.metadata.integer(HADAMARD)?.is_some() {
+        return Err(refusal(format!(
+            "`{HADAMARD}` is set, but weights with a Hadamard transform are not supported: use a \
+             file that was quantised without one"
+        )));
+    }
+    Ok(())
+}
+
+fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
+    let architecture = contents.architecture;
+    let (heads, mut head_width) =
         (contents.required_integer("attention.head_count")?, contents.head_width()?);
     contents.require_neutral("attention.value_length", head_width.into())?;
+    if architecture.family.global_head_width.is_some() {
+        // As in `config.json`, the decoder's own heads are those of the sliding layers.
+        head_width = contents.required_integer(LOCAL_HEAD_WIDTH)?;
+        contents.require_neutral("attention.value_length_swa", head_width.into())?;
+    }
     let embedding =
         contents.tensor(EMBEDDING).ok_or_else(|| refusal(format!("it has no `{EMBEDDING}`")))?;
     let epsilon = "attention.layer_norm_rms_epsilon";
     let epsilon = contents.number(epsilon)?.ok_or_else(|| missing(&architecture.key(epsilon)))?;
-    let experts = experts(contents)?;
+    let mut features = architecture.features();
+    features.experts = experts(contents)?;
+    if features.experts.is_some() {
+        features.extensions.mixture = mixture_form(contents)?;
+    }
     let biases = [
         (Projection::Query, "attn_q"),
         (Projection::Query, "attn_qkv"),
@@ -79,13 +105,13 @@ fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
         vocabulary: u32::try_from(embedding.shape[0]).unwrap_or(u32::MAX),
         positions: contents.required_integer("context_length")?,
         width: contents.required_integer("embedding_length")?,
-        layers: contents.required_integer("block_count")?,
+        layers: contents.layers()?,
         heads,
-        key_heads: contents.integer("attention.head_count_kv")?.unwrap_or(heads),
+        key_heads: layers::integer_of(contents, KEY_HEADS, 0)?.unwrap_or(heads),
         head_width,
-        inner: match contents.integer("expert_feed_forward_length")? {
-            Some(width @ 1..) if experts.is_some() => width,
-            _ => contents.required_integer("feed_forward_length")?,
+        inner: match contents.integer(EXPERT_INNER)? {
+            Some(width @ 1..) if features.experts.is_some() => width,
+            _ => dense_inner(contents, 0)?,
         },
         norm_epsilon_e12: to_e12(epsilon),
         rotary_base: rotary::base(contents, "rope.freq_base")?,
@@ -94,88 +120,73 @@ fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
             .map(|(projection, _)| projection)
             .collect(),
         tied: contents.tensor(OUTPUT).is_none(),
-        features: DecoderFeatures { experts, ..architecture.features() },
+        features,
     })
 }
 
+/// Returns the intermediate size of a layer's dense network.
+fn dense_inner(contents: &GgufContents<'_>, layer: u32) -> Result<u32> {
+    let inner = layers::integer_of(contents, INNER, layer as usize)?;
+    inner.ok_or_else(|| missing(&contents.architecture.key(INNER)))
+}
+
 fn experts(contents: &GgufContents<'_>) -> Result<Option<Experts>> {
-    let count = match contents.architecture {
-        GgufArchitecture::Qwen3Moe | GgufArchitecture::Olmoe => {
-            contents.required_integer("expert_count")?
+    let (count, normalises) = match contents.architecture.gguf.experts {
+        GgufExperts::Always { normalises } => {
+            (contents.required_integer("expert_count")?, normalises)
         }
-        GgufArchitecture::Llama => match contents.integer("expert_count")? {
-            Some(count @ 1..) => count,
+        GgufExperts::Optional => match contents.integer("expert_count")? {
+            Some(count @ 1..) => (count, true),
             _ => return Ok(None),
         },
-        _ => return contents.require_neutral("expert_count", 0.0).map(|()| None),
+        GgufExperts::Never => return contents.require_neutral("expert_count", 0.0).map(|()| None),
     };
     contents.require_neutral("expert_weights_scale", 1.0)?;
-    let (active, normalises) = (
-        contents.required_integer("expert_used_count")?,
-        contents.architecture != GgufArchitecture::Olmoe,
-    );
-    Ok(Some(Experts { count, active, normalises }))
+    Ok(Some(Experts { count, active: contents.required_integer("expert_used_count")?, normalises }))
 }
 
-/// Gives each layer its attention kind. `global` is the kind of a layer without a sliding window.
-fn set_attention(
-    contents: &GgufContents<'_>,
-    decoder: &mut Decoder,
-    global: AttentionKind,
-) -> Result<()> {
-    let (layers, window) = (decoder.layers, contents.integer("attention.sliding_window")?);
-    let per_layer: Vec<AttentionKind> = match contents.architecture {
-        GgufArchitecture::Qwen2
-        | GgufArchitecture::Qwen3
-        | GgufArchitecture::Qwen3Moe
-        | GgufArchitecture::Olmoe => vec![global; layers as usize],
-        // llama.cpp ignores these windows, but the models were trained with them.
-        GgufArchitecture::Llama | GgufArchitecture::Phi3 => {
-            let window = window.filter(|window| *window < decoder.positions).unwrap_or(0);
-            vec![AttentionKind { window, ..global }; layers as usize]
+fn mixture_form(contents: &GgufContents<'_>) -> Result<MixtureForm> {
+    Ok(match contents.architecture.family.mixture.map(|of| of.form).unwrap_or_default() {
+        MixtureForm::Plain => MixtureForm::Plain,
+        MixtureForm::SharedExpert { .. } => {
+            MixtureForm::SharedExpert { inner: contents.required_integer(SHARED_EXPERT_INNER)? }
         }
-        GgufArchitecture::SmolLm3 => {
-            let unrotated = AttentionKind::full(0, decoder.rotary_base);
-            let kind = |layer: u32| {
-                if layer.is_multiple_of(SMOLLM_ROPE_PERIOD) { &unrotated } else { &global }.clone()
-            };
-            (1..=layers).map(kind).collect()
+        MixtureForm::BesideDense { .. } => {
+            MixtureForm::BesideDense { inner: dense_inner(contents, 0)? }
         }
-        GgufArchitecture::Gemma3 => {
-            if layers == GEMMA_27B_LAYERS {
-                decoder.features.score_width = decoder.width / decoder.heads;
-            }
-            // RoPE scaling applies only to the global layers.
-            let base = rotary::base(contents, "rope.freq_base_swa")?;
-            let window = window.unwrap_or(0);
-            let local = AttentionKind { window, ..AttentionKind::full(global.rotary_width, base) };
-            let kind = |is_local| if is_local && window > 0 { &local } else { &global }.clone();
-            windowed_layers(contents, layers)?.into_iter().map(kind).collect()
+        // GGUF records neither number, so the family's defaults apply.
+        MixtureForm::Clamped { limit_e12, steepness_e12, .. } => {
+            MixtureForm::Clamped { limit_e12, steepness_e12, storage: ExpertStorage::Separate }
         }
-    };
-    let plain = AttentionKind::full(decoder.head_width, decoder.rotary_base);
-    if per_layer.iter().all(|kind| *kind == plain) {
-        return Ok(());
+    })
+}
+
+/// Sets the scales, the cap, the shared layers and the per-layer embeddings that the family may have.
+fn set_extensions(contents: &GgufContents<'_>, decoder: &mut Decoder) -> Result<()> {
+    let (family, last) = (contents.architecture.family, decoder.layers - 1);
+    if contents.architecture.gguf.layers_with_other_scale == Some(decoder.layers) {
+        decoder.features.score_width = decoder.width / decoder.heads;
     }
-    let kinds = &mut decoder.features.attention_kinds;
-    for kind in per_layer {
-        let index = kinds.iter().position(|known| *known == kind).unwrap_or(kinds.len());
-        if index == kinds.len() {
-            kinds.push(kind);
+    let extensions = &mut decoder.features.extensions;
+    if family.caps_logits {
+        extensions.logit_cap_e12 = to_e12(contents.number(LOGIT_CAP)?.unwrap_or(0.0).abs());
+    }
+    if family.scales_queries
+        && let Some(beta) = contents.number(QUERY_BETA)?.filter(|beta| *beta != 0.0)
+    {
+        let period = contents.required_integer(ORIGINAL_CONTEXT)?;
+        extensions.query_scaling = Some(QueryScaling { beta_e12: to_e12(beta), period });
+    }
+    if family.shares_layers {
+        extensions.shared_layers = contents.integer(SHARED_LAYERS)?.unwrap_or(0);
+        // The sizes of the layers in between are checked against the shapes of their tensors.
+        let inner = dense_inner(contents, last)?;
+        if inner != dense_inner(contents, 0)? {
+            extensions.shared_inner = inner;
         }
-        decoder.features.layer_kinds.push(index as u32);
+    }
+    if family.per_layer_width.is_some() {
+        extensions.per_layer_width = contents.integer(PER_LAYER_WIDTH)?.unwrap_or(0);
     }
     Ok(())
-}
-
-/// Returns for each of Gemma 3's layers whether it has a sliding window.
-fn windowed_layers(contents: &GgufContents<'_>, layers: u32) -> Result<Vec<bool>> {
-    let periodic =
-        |period: u32| (1..=layers).map(|layer| !layer.is_multiple_of(period)).collect::<Vec<_>>();
-    let key = contents.architecture.key("attention.sliding_window_pattern");
-    let pattern = contents.metadata.typed(&key, "a period, or a flag for each layer", |value| {
-        let listed = || value.list(GgufValue::flag).filter(|flags| flags.len() == layers as usize);
-        value.integer().map(periodic).or_else(listed)
-    })?;
-    Ok(pattern.unwrap_or_else(|| periodic(GEMMA_WINDOW_PERIOD)))
 }

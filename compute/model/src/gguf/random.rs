@@ -1,16 +1,14 @@
 //! GGUF models with seeded random weights and a minimal tokenizer, for tests and benchmarks.
 
 use super::{
-    architecture::{ARCHITECTURE_KEY, GgufArchitecture},
+    architecture::FileArchitecture,
+    random_settings,
     value::{Result, refusal},
     writer::GgufWriter,
 };
-use crate::plan::{Initialiser, Plan, fraction};
+use crate::plan::{Initialiser, Plan};
 use matrixai_kernels::exact::WeightFormat;
-use matrixai_protocol::{
-    language::{Decoder, DecoderFeatures},
-    philox::Draw,
-};
+use matrixai_protocol::{language::Decoder, philox::Draw};
 
 /// The number of tokens in the tokenizer of [`random_model`]: one for each byte, whose id is its
 /// value, followed by `<|im_start|>` and `<|im_end|>`.
@@ -18,10 +16,20 @@ pub const BYTE_TOKENIZER_TOKENS: u32 = 258;
 const CHAT_TEMPLATE: &str = "{% for message in messages %}<|im_start|>{{ message.role }}\n\
     {{ message.content }}<|im_end|>\n{% endfor %}\
     {% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}";
+/// The ends of the names of the tensors that the converter stores in F32 and without their dimensions
+/// of size 1.
+const SQUEEZED: [&str; 2] = [".ssm_conv1d.weight", ".ffn_gate_inp_shexp.weight"];
+/// The ends of the names of the tensors that hold factors, each with a mean that keeps the model
+/// stable. `ssm_a` must be negative, or the recurrent state would grow.
+const MEANS: [(&str, f32); 3] = [(".ssm_a", -1.0), (".scale", 1.0), ("_scale.weight", 1.0)];
 
 /// Returns a writer that holds a model of a GGUF architecture, such as `llama`, with the
 /// dimensions, biases, experts and sliding window of `decoder`. The architecture determines all other
 /// features, which [`decoder`](fn@super::decoder) reports.
+///
+/// If `decoder` has extended layers, the file also gets its extensions and each layer's window and
+/// RoPE, as far as the architecture can express them. The architectures that always have such
+/// layers, such as `qwen35`, need such a decoder.
 ///
 /// Matrices have the given format, and vectors are F32. One seed gives the same values in F32, F16,
 /// BF16 and Q8_0. A vocabulary of at least [`BYTE_TOKENIZER_TOKENS`] gets a byte-level tokenizer
@@ -36,53 +44,43 @@ pub fn random_model(
     format: WeightFormat,
     seed: u32,
 ) -> Result<GgufWriter> {
-    let mut writer = GgufWriter::default().text(ARCHITECTURE_KEY, architecture);
-    let architecture = GgufArchitecture::named(architecture)?;
+    let architecture = FileArchitecture::named(architecture)?;
     let window = decoder.attention_kinds().iter().map(|kind| kind.window).max();
-    let features = DecoderFeatures { experts: decoder.features.experts, ..architecture.features() };
-    let decoder = Decoder { features, ..decoder.clone() };
+    let decoder = random_settings::converted(architecture, decoder);
     decoder.validate().map_err(|error| refusal(error.to_string()))?;
-    for (name, value) in [
-        ("context_length", decoder.positions),
-        ("embedding_length", decoder.width),
-        ("block_count", decoder.layers),
-        ("feed_forward_length", decoder.inner),
-        ("attention.head_count", decoder.heads),
-        ("attention.head_count_kv", decoder.key_heads),
-        ("attention.key_length", decoder.head_width),
-        ("attention.value_length", decoder.head_width),
-        ("attention.sliding_window", window.unwrap_or(0)),
-    ] {
-        writer = writer.integer(&architecture.key(name), value);
-    }
-    if let Some(experts) = decoder.features.experts {
-        writer = writer
-            .integer(&architecture.key("expert_count"), experts.count)
-            .integer(&architecture.key("expert_used_count"), experts.active);
-    }
-    let epsilon = fraction(decoder.norm_epsilon_e12) as f32;
-    writer = writer
-        .number(&architecture.key("attention.layer_norm_rms_epsilon"), epsilon)
-        .number(&architecture.key("rope.freq_base"), decoder.rotary_base as f32);
+    let mut writer = random_settings::write(architecture, &decoder, window.unwrap_or(0));
     let mut draw = Draw::new(&[0; 32], seed);
     for mut tensor in Plan::new(&decoder, None).tensors {
         // The first expert stands for the stack of all of them.
-        if let Some(experts) =
-            decoder.features.experts.filter(|_| tensor.name.contains(".experts."))
+        if let Some(experts) = decoder.features.experts
+            && let Some((block, rest)) = tensor.name.split_once(".experts.")
+            && let Some((index, projection)) = rest.split_once('.')
+            && let Ok(index) = index.parse::<u32>()
         {
-            let Some((block, projection)) = tensor.name.split_once(".experts.0.") else { continue };
+            if index > 0 {
+                continue;
+            }
             tensor.name = format!("{block}.experts.{projection}");
             tensor.shape.insert(0, experts.count as usize);
         }
         let name = architecture.gguf_name(&tensor.name).unwrap_or(tensor.name);
-        let format = if tensor.shape.len() == 1 { WeightFormat::F32 } else { format };
+        let is_squeezed = SQUEEZED.iter().any(|end| name.ends_with(end));
+        if is_squeezed {
+            tensor.shape.retain(|dimension| *dimension > 1);
+            tensor.shape.resize(tensor.shape.len().max(1), 1);
+        }
+        let is_f32 = tensor.shape.len() == 1 || is_squeezed || name.ends_with(".bias");
+        let format = if is_f32 { WeightFormat::F32 } else { format };
         let columns = tensor.shape[tensor.shape.len() - 1];
         if format.row_bytes(columns).is_none() {
             return Err(refusal(format!("the rows of `{name}` are not whole {format:?} blocks")));
         }
         // Weights of up to about 1 / √columns keep the activations near unit size.
         let shift = (columns.ilog2() / 2).clamp(1, 7);
-        let mean = if let Initialiser::Constant(mean) = tensor.initialiser { mean } else { 0.0 };
+        let mean = match (MEANS.iter().find(|(end, _)| name.ends_with(end)), tensor.initialiser) {
+            (Some(&(_, mean)), _) | (None, Initialiser::Constant(mean)) => mean,
+            _ => 0.0,
+        };
         let mut bytes = Vec::new();
         for _ in 0..tensor.shape.iter().product::<usize>() / format.block().0 {
             push_block(&mut bytes, format, mean, shift, &mut draw);
@@ -113,6 +111,11 @@ fn push_block(bytes: &mut Vec<u8>, format: WeightFormat, mean: f32, shift: u32, 
             let bits = value(code()).to_bits();
             let magnitude = ((bits & 0x7fff_ffff) >> 13).saturating_sub((127 - 15) << 10);
             return bytes.extend((((bits >> 31 << 15) | magnitude) as u16).to_le_bytes());
+        }
+        WeightFormat::Mxfp4 => {
+            // The scale is a power of two with the bias 127, and the largest code stands for 6.
+            bytes.push((127 - 3 - shift) as u8);
+            return bytes.extend((1..format.block().1).map(|_| code()));
         }
         WeightFormat::Q4_0 => (0, vec![power(3)]),
         WeightFormat::Q5_0 => (0, vec![power(4)]),

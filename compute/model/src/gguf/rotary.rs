@@ -6,13 +6,15 @@ use super::{
     table::GgufContents,
     value::{GgufValue, Result, refusal},
 };
-use crate::error::quoted;
+use crate::{error::quoted, families::PartialRope};
 use matrixai_kernels::exact::WeightFormat;
-use matrixai_protocol::language::{AttentionKind, Decoder, E12};
+use matrixai_protocol::language::{AttentionKind, Decoder, E12, HEAD_WIDTH_MAX};
 use std::f64::consts::TAU;
 
 const DEFAULT_BASE: f64 = 10_000.0;
-const ORIGINAL_CONTEXT: &str = "rope.scaling.original_context_length";
+pub(super) const ORIGINAL_CONTEXT: &str = "rope.scaling.original_context_length";
+/// The period factor with which the converter keeps a pair from being rotated.
+pub(super) const UNROTATED_FACTOR: f64 = 1e30;
 
 /// Converts a number to units of 10⁻¹². A value out of range saturates, and then fails validation.
 pub(super) fn to_e12(number: f64) -> u64 {
@@ -35,12 +37,13 @@ pub(super) fn scaled_kind(
     contents: &GgufContents<'_>,
     decoder: &mut Decoder,
 ) -> Result<AttentionKind> {
-    if contents.architecture.interleaves_heads() {
+    let head_width = contents.head_width()?;
+    if contents.architecture.gguf.interleaves_heads {
         // The interleaved order can be undone only for heads that are rotated as a whole.
-        contents.require_neutral("rope.dimension_count", decoder.head_width.into())?;
+        contents.require_neutral("rope.dimension_count", head_width.into())?;
     }
-    let width = contents.integer("rope.dimension_count")?.unwrap_or(decoder.head_width);
-    if width > decoder.head_width {
+    let width = contents.integer("rope.dimension_count")?.unwrap_or(head_width);
+    if width > head_width.min(HEAD_WIDTH_MAX) {
         return Err(refusal(format!(
             "RoPE rotates {width} elements, which is more than a head has"
         )));
@@ -74,7 +77,13 @@ pub(super) fn scaled_kind(
         }
     }
     if factors.iter().any(|factor| *factor != 1.0) {
-        kind.period_factors_e12 = factors.into_iter().map(to_e12).collect();
+        let is_proportional = contents.architecture.family.partial_rope == PartialRope::Proportional;
+        let convert = |factor: f64| match to_e12(factor) {
+            0 => Err(refusal(format!("a RoPE factor is {factor}, but must be positive"))),
+            _ if is_proportional && factor >= UNROTATED_FACTOR => Ok(0),
+            e12 => Ok(e12),
+        };
+        kind.period_factors_e12 = factors.into_iter().map(convert).collect::<Result<_>>()?;
     }
     kind.magnitude_e12 = to_e12(magnitude);
     Ok(kind)
@@ -102,7 +111,6 @@ fn apply_yarn(
     original: u32,
     factors: &mut [f64],
 ) -> Result<f64> {
-    contents.require_neutral("rope.scaling.yarn_log_multiplier", 0.0)?;
     contents.require_neutral("rope.scaling.yarn_ext_factor", 1.0)?;
     let width = f64::from(kind.rotary_width);
     let pair_with_turns = |turns: f64| {
@@ -111,12 +119,21 @@ fn apply_yarn(
     };
     let fast = contents.number("rope.scaling.yarn_beta_fast")?.unwrap_or(32.0);
     let slow = contents.number("rope.scaling.yarn_beta_slow")?.unwrap_or(1.0);
-    let low = pair_with_turns(fast).floor().max(0.0);
-    let high = pair_with_turns(slow).ceil().min(width - 1.0);
+    let (mut low, mut high) = (pair_with_turns(fast), pair_with_turns(slow));
+    let truncate_key = contents.architecture.key("rope.scaling.yarn_truncate");
+    if contents.architecture.gguf.truncates_yarn
+        || contents.metadata.flag(&truncate_key)? == Some(true)
+    {
+        (low, high) = (low.floor(), high.ceil());
+    }
+    let (low, high) = (low.max(0.0), high.min(width - 1.0));
     for (pair, factor) in factors.iter_mut().enumerate() {
         let stretched = ((pair as f64 - low) / (high - low).max(0.001)).clamp(0.0, 1.0);
         *factor /= 1.0 - stretched + stretched / scale;
     }
-    let magnitude = 1.0 + 0.1 * libm::log(scale.max(1.0));
+    // The multiplier is `mscale_all_dim`. GGUF does not record `mscale`, which is then 1.
+    let multiplier = contents.number("rope.scaling.yarn_log_multiplier")?.unwrap_or(0.0);
+    let growth = 0.1 * libm::log(scale.max(1.0));
+    let magnitude = (1.0 + growth) / (1.0 + multiplier * growth);
     Ok(contents.number("rope.scaling.yarn_attn_factor")?.unwrap_or(magnitude))
 }

@@ -1,9 +1,10 @@
 //! The tensor table of a GGUF file, whose byte ranges are checked against the file and each other.
 
 use super::{
-    architecture::{GgufArchitecture, ROPE_TENSORS},
+    architecture::{FileArchitecture, ROPE_TENSORS},
     metadata::{GgufMetadata, missing},
     value::{HeaderCursor, Result, damaged, refusal, truncated},
+    weights,
 };
 use crate::error::{ModelLoadError, quoted};
 use matrixai_kernels::exact::WeightFormat;
@@ -38,9 +39,11 @@ pub(crate) struct GgufContents<'a> {
     pub(super) parts: Vec<&'a [u8]>,
     /// The metadata of the first part, since the others have only their numbers.
     pub(super) metadata: GgufMetadata<'a>,
-    pub(super) architecture: GgufArchitecture,
+    pub(super) architecture: FileArchitecture,
     /// The tensors in the order of their parts and bytes.
-    tensors: Vec<GgufTensor<'a>>,
+    pub(super) tensors: Vec<GgufTensor<'a>>,
+    /// The decoder's weights in the same order, with their names in `transformers`.
+    weights: Vec<(String, GgufTensor<'a>)>,
 }
 
 pub(super) const fn type_code(format: WeightFormat) -> u32 {
@@ -58,6 +61,7 @@ pub(super) const fn type_code(format: WeightFormat) -> u32 {
         WeightFormat::Iq4Nl => 20,
         WeightFormat::Iq4Xs => 23,
         WeightFormat::Bf16 => 30,
+        WeightFormat::Mxfp4 => 39,
         WeightFormat::Int8 => panic!("no file has this format"),
     }
 }
@@ -67,7 +71,7 @@ impl<'a> GgufContents<'a> {
     pub(crate) fn parse(parts: &[(&'a [u8], usize)]) -> Result<Self> {
         let metadata = GgufMetadata::parse(parts.first().map_or(&[], |(bytes, _)| bytes))?;
         check_position(&metadata, 0, parts.len())?;
-        let architecture = GgufArchitecture::of(&metadata)?;
+        let architecture = FileArchitecture::of(&metadata)?;
         let mut tensors = read_table(&metadata, parts[0].1)?;
         for (part, (bytes, length)) in parts.iter().enumerate().skip(1) {
             let own = GgufMetadata::parse(bytes).and_then(|own| {
@@ -82,28 +86,27 @@ impl<'a> GgufContents<'a> {
             })?;
             tensors.extend(own.into_iter().map(|tensor| GgufTensor { part, ..tensor }));
         }
-        Ok(Self {
+        let contents = Self {
             parts: parts.iter().map(|(bytes, _)| *bytes).collect(),
             metadata,
             architecture,
             tensors,
-        })
+            weights: Vec::new(),
+        };
+        Ok(Self { weights: weights::list(&contents)?, ..contents })
     }
 
     /// Iterates over the tensors that hold weights, with their names in `transformers`. A tensor
     /// that no supported model has keeps its own name.
     pub(crate) fn weights(&self) -> impl Iterator<Item = (String, &GgufTensor<'a>)> {
-        self.tensors.iter().filter(|tensor| !ROPE_TENSORS.contains(&tensor.name)).map(|tensor| {
-            let name = self.architecture.transformers_name(tensor.name);
-            (name.unwrap_or_else(|| tensor.name.to_owned()), tensor)
-        })
+        self.weights.iter().map(|(name, tensor)| (name.clone(), tensor))
     }
 
     /// Returns the width of the heads whose rows the tensor interleaves, or 0 if its rows are in
     /// their natural order.
     pub(crate) fn interleaved_head(&self, tensor: &GgufTensor<'_>) -> Result<usize> {
         let is_rotated = matches!(tensor.name.rsplit('.').nth(1), Some("attn_q" | "attn_k"));
-        if !is_rotated || !self.architecture.interleaves_heads() {
+        if !is_rotated || !self.architecture.gguf.interleaves_heads {
             return Ok(0);
         }
         let width = self.head_width()? as usize;
@@ -146,6 +149,14 @@ impl<'a> GgufContents<'a> {
         }
     }
 
+    /// Returns the number of the decoder's layers. The blocks after them predict further tokens
+    /// for speculative decoding, and are not used.
+    pub(super) fn layers(&self) -> Result<u32> {
+        let unused = self.integer(weights::PREDICTION_BLOCKS)?.unwrap_or(0);
+        Ok(self.required_integer("block_count")?.saturating_sub(unused))
+    }
+
+    /// Returns the width of the heads in layers without a sliding window.
     pub(super) fn head_width(&self) -> Result<u32> {
         if let Some(width) = self.integer("attention.key_length")? {
             return Ok(width);

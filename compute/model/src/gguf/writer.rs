@@ -44,6 +44,10 @@ impl GgufWriter {
         self.array(key, I32, values.iter().map(|value| value.to_le_bytes().into()))
     }
 
+    pub fn flags(self, key: &str, values: &[bool]) -> Self {
+        self.array(key, BOOL, values.iter().map(|value| vec![u8::from(*value)]))
+    }
+
     pub fn numbers(self, key: &str, values: &[f32]) -> Self {
         self.array(key, F32, values.iter().map(|value| value.to_le_bytes().into()))
     }

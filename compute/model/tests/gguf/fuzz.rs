@@ -1,7 +1,10 @@
 //! Fuzz tests with seeded mutations of valid files. No input may make the reader panic or run
 //! slowly, or make it report more values than the file's size can hold.
 
-use crate::support::{ARCHITECTURES, f32_bytes, load, small_model, values};
+use crate::{
+    extended,
+    support::{ARCHITECTURES, f32_bytes, load, small_model, values},
+};
 use matrixai_kernels::exact::WeightFormat;
 use matrixai_model::{WeightFile, gguf::GgufMetadata, rope::RopeTable, weights};
 use matrixai_protocol::philox::Draw;
@@ -87,7 +90,8 @@ fn read_all(file: &WeightFile) -> bool {
 
 #[test]
 fn mutated_files_are_read_or_refused_quickly() {
-    let (originals, mut accepted) = (ARCHITECTURES.map(original), 0);
+    let extended = extended::models().map(|(name, of)| extended::file(name, &of).finish());
+    let (originals, mut accepted) = ([&ARCHITECTURES.map(original)[..], &extended].concat(), 0);
     for case in 0..CASES {
         let original = &originals[case as usize % originals.len()];
         let (file, start) =
