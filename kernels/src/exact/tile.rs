@@ -84,6 +84,16 @@ fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMu
         Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, start };
     // SAFETY: the assertions cover all reads of the operands, and `out` has these rows and columns.
     unsafe {
+        if FUSED
+            && (rows, columns, depth_step) == (TILE_ROWS, LANES, 1)
+            && start != SumStart::SameBlock
+        {
+            let mut cursor = cursor;
+            return add_whole::<V, TILE_ROWS, 1>(
+                narrow_sums(&cursor, TILE_ROWS * row_step),
+                &mut cursor,
+            );
+        }
         match rows {
             1 => tiles::<V, FUSED, 1>(cursor),
             2 => tiles::<V, FUSED, 2>(cursor),
@@ -188,6 +198,42 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
         }
         (offset, right) = (offset.wrapping_add(at.depth_step), right.wrapping_add(LANES));
     }
+    sums
+}
+
+/// Works like [`tile_sums`] for a result of one panel, such as the inner activations of a LoRA adapter.
+/// Each element of the left operand is then read only once, so the next tile's rows, which are `ahead`
+/// elements further, are prefetched.
+///
+/// # Safety
+/// The cursor must be valid for a whole tile of one panel, and the left operand's rows must be contiguous.
+#[inline(always)]
+#[allow(clippy::needless_range_loop)] // counted loops unroll into registers
+unsafe fn narrow_sums<V: Lanes>(at: &Cursor, ahead: usize) -> [[V; 1]; TILE_ROWS] {
+    let (mut sums, mut left, mut right) = ([[V::splat(0.0)]; TILE_ROWS], at.left, at.panel);
+    macro_rules! add_terms {
+        ($count:expr) => {
+            for k in 0..$count {
+                // SAFETY: the caller guarantees that the cursor is valid for this term.
+                unsafe {
+                    let b = V::from_array(right.cast::<[f32; LANES]>().wrapping_add(k).read());
+                    for row in 0..TILE_ROWS {
+                        sums[row][0] =
+                            V::splat(left[row].wrapping_add(k).read()).mul_add(b, sums[row][0]);
+                    }
+                }
+            }
+        };
+    }
+    for _ in 0..at.depth / LANES {
+        add_terms!(LANES);
+        for row in 0..TILE_ROWS {
+            V::prefetch(left[row].wrapping_add(ahead));
+            left[row] = left[row].wrapping_add(LANES);
+        }
+        right = right.wrapping_add(LANES * LANES);
+    }
+    add_terms!(at.depth % LANES);
     sums
 }
 
