@@ -2,11 +2,15 @@
 """Compares LoRA in int8 with LoRA in f32, and with PyTorch and peft on the same CPU cores.
 
     python3 bench/peers/lora.py speed MATRIXAI OLDER_MATRIXAI GGUF
+    python3 bench/peers/lora.py tuning MATRIXAI OLDER_MATRIXAI
     python3 bench/peers/lora.py loss MATRIXAI TEXTS [MODEL...]
 
 `speed` trains SmolLM2-135M and GGUF, which is the 1.1b file of random_gguf.py. PyTorch trains a model of the same shape in f32 and, if
 the CPU has it, in bf16. It runs the long sequences in whichever was faster on the short ones. Every rate covers all steps, including
 the first.
+
+`tuning` trains SmolLM2-135M in the same way with both programs in both precisions, and compares the faster precision of each with PyTorch's
+fastest type. The runs alternate, and the best of two counts. It prints a JSON object for each length, and fails if the programs' weights differ.
 
 `loss` trains for 200 steps on one line of the file TEXTS each, with three seeds. peft then loads each adapter onto the original weights
 and computes the loss of the file's last 48 lines, which are not trained on. The exit status is 1 if int8 is more than 1 % worse.
@@ -22,6 +26,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from typing import Any
 
 from random_gguf import SHAPES
@@ -31,6 +36,7 @@ torch, transformers, peft = map(importlib.import_module, ["torch", "transformers
 
 SMALL, MEDIUM = "HuggingFaceTB/SmolLM2-135M-Instruct", "HuggingFaceTB/SmolLM2-360M-Instruct"
 STEPS, SEEDS, VALIDATION_LINES, LOSS_RATIO_MAX = 200, (1, 2, 3), 48, 1.01
+TUNING_RUNS = 2
 # PyTorch emulates bf16 on other CPUs, which is many times slower than f32.
 HAS_BF16 = any(flag in pathlib.Path("/proc/cpuinfo").read_text() for flag in ("_bf16", " bf16"))
 DTYPES = ("float32", "bfloat16") if HAS_BF16 else ("float32",)
@@ -83,6 +89,28 @@ def speed(work: pathlib.Path, program: str, older: str, gguf_file: str) -> bool:
     return True
 
 
+def tuning(work: pathlib.Path, program: str, older: str) -> bool:
+    config, dtypes, has_same_bits = transformers.AutoConfig.from_pretrained(SMALL), list(DTYPES), True
+    for batch, sequence, steps in [(2, 256, 6), (1, 2048, 2)]:
+        ids = torch.randint(config.vocab_size, (batch * sequence + 1,))
+        (work / "ids").write_text("".join(f"{one}\n" for one in ids.tolist()))
+        options = {"model": SMALL, "tokens": work / "ids", "batch": batch, "sequence": sequence, "steps": steps, "seed": 1}
+        rates: dict[str, dict[str, float]] = {"new": {}, "older": {}, "pytorch": {}}
+        for _ in range(TUNING_RUNS):
+            for precision in ("f32", "int8"):
+                for name, executable in [("older", older), ("new", program)]:
+                    rate = train(executable, work / name, precision=precision, **options)["tokens_per_s"]
+                    rates[name][precision] = max(rate, rates[name].get(precision, 0))
+                has_same_bits &= len({(work / name / "adapter_model.safetensors").read_bytes() for name in ("older", "new")}) == 1
+            for dtype in dtypes:
+                rates["pytorch"][dtype] = max(pytorch_rate(config, dtype, ids[1:].view(batch, -1), steps), rates["pytorch"].get(dtype, 0))
+            dtypes = [max(rates["pytorch"], key=rates["pytorch"].__getitem__)]
+        best = {name: max(each.values()) for name, each in rates.items()}
+        print(json.dumps({"sequence": sequence, "tokens_per_s": rates, "over_older": best["new"] / best["older"],
+                          "over_pytorch": best["new"] / best["pytorch"], "has_same_bits": has_same_bits}), flush=True)
+    return has_same_bits
+
+
 def validation_loss(model: Any, examples: list[Any]) -> float:
     with torch.no_grad():
         total = sum(model(input_ids=ids, labels=ids).loss.item() * (ids.numel() - 1) for ids in examples)
@@ -116,13 +144,14 @@ def loss(work: pathlib.Path, program: str, texts: str, *models: str) -> bool:
 
 def main() -> None:
     mode, *arguments = sys.argv[1:] or [""]
-    if not ((mode == "speed" and len(arguments) == 3) or (mode == "loss" and len(arguments) >= 2)):
+    if not ((mode == "speed" and len(arguments) == 3) or (mode == "tuning" and len(arguments) == 2) or (mode == "loss" and len(arguments) >= 2)):
         sys.exit(__doc__)
     transformers.logging.disable_progress_bar()
     torch.manual_seed(1)
     print(f"PyTorch {torch.__version__}, peft {peft.__version__}, {torch.get_num_threads()} threads")
+    modes: dict[str, Callable[..., bool]] = {"speed": speed, "tuning": tuning, "loss": loss}
     with tempfile.TemporaryDirectory() as work:
-        succeeded = speed(pathlib.Path(work), *arguments) if mode == "speed" else loss(pathlib.Path(work), *arguments)
+        succeeded = modes[mode](pathlib.Path(work), *arguments)
     sys.exit(0 if succeeded else 1)
 
 
