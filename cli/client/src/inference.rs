@@ -256,7 +256,8 @@ impl InferenceSource {
         }
         let files = if pieces.is_empty() { Vec::new() } else { self.map()?.0 };
         let layers = 0..self.shape.layers();
-        for piece in pieces.iter().filter(|of| self.base.hub.is_none() && is_needed_by(of, &layers)) {
+        for piece in pieces.iter().filter(|of| self.base.hub.is_none() && is_needed_by(of, &layers))
+        {
             let range = piece.offset as usize..(piece.offset + piece.bytes) as usize;
             let bytes = files.get(piece.file as usize).and_then(|file| file.bytes().get(range));
             uploader

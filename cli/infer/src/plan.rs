@@ -305,7 +305,8 @@ impl Plan {
         if placement.machines.iter().flat_map(|of| &of.offer).any(|of| of.duration_max_s < wanted_s)
         {
             let lasts = format!("rent_max >= {wanted_s}");
-            let queries = [terms.query.as_deref().unwrap_or_default(), terms.device_condition(), &lasts];
+            let queries =
+                [terms.query.as_deref().unwrap_or_default(), terms.device_condition(), &lasts];
             let lasting = place(&buyer.offered(&queries, ram_bytes).await?);
             let owners = count_owners(&placement.machines).min(2);
             placement =
@@ -513,7 +514,8 @@ fn operations(model: &PinnedModel, layers: &Range<u32>) -> f64 {
         ModelShape::Decoder(decoder) => {
             let range = layers.start as usize..layers.end as usize;
             // The context is unknown, so only the mixers whose cost does not depend on it are counted.
-            let weights = (decoder.multiplied_in(range.clone()) + decoder.mixer_ops(range, 0) / 2) as f64;
+            let weights =
+                (decoder.multiplied_in(range.clone()) + decoder.mixer_ops(range, 0) / 2) as f64;
             let per_logit = f64::from(decoder.width) + SAMPLING_OPS / 2.0;
             (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * per_logit)
         }

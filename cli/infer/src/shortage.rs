@@ -87,7 +87,8 @@ async fn unable_machines(buyer: &Buyer, terms: &MarketTerms) -> Result<String> {
     }
     let hosts = terms.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
     let query = Some(all_of(&[hosts, terms.verifiers.placement().unwrap_or_default()]));
-    let all = buyer.candidates(&MarketTerms { query, is_cpu_only: false, ..terms.clone() }, 0).await?;
+    let all =
+        buyer.candidates(&MarketTerms { query, is_cpu_only: false, ..terms.clone() }, 0).await?;
     let is_older = |of: &&Candidate| needs_extended && !of.has_extended_models;
     let gpus = all.iter().filter(|of| needs_cpu && of.is_gpu && !is_older(of)).count();
     Ok(of_unable(all.iter().filter(is_older).count(), gpus))

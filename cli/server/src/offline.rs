@@ -139,11 +139,13 @@ impl ModelFrontend {
             }
             (FrontendKind::Encoder(frontend), _) if frontend.url() == RERANK_URL => {
                 if url != RERANK_URL {
-                    let message = "This model is a reranker, and answers only requests to /v1/rerank.";
+                    let message =
+                        "This model is a reranker, and answers only requests to /v1/rerank.";
                     return Err(ApiError::of_param("invalid_url", "url", message));
                 }
                 let request = RerankRequest::read(fields)?;
-                let sequences = rerank::pairs(frontend, &request)?.into_iter().map(embedding::sequence);
+                let sequences =
+                    rerank::pairs(frontend, &request)?.into_iter().map(embedding::sequence);
                 let responder = Responder::Rerank(request);
                 return Ok(PreparedRequest { sequences: sequences.collect(), responder });
             }

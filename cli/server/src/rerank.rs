@@ -10,9 +10,13 @@ use crate::{
 use serde_json::{Value, json};
 
 /// Tokenizes the query with each document. Pairs are truncated to the model's context.
-pub(crate) fn pairs(frontend: &EncoderFrontend, request: &RerankRequest) -> ApiResult<Vec<Vec<u32>>> {
+pub(crate) fn pairs(
+    frontend: &EncoderFrontend,
+    request: &RerankRequest,
+) -> ApiResult<Vec<Vec<u32>>> {
     let EncoderFrontend { tokenizer, config, .. } = frontend;
-    let failed = |param: &str, error| ApiError::invalid(param, format!("cannot be tokenized: {error}"));
+    let failed =
+        |param: &str, error| ApiError::invalid(param, format!("cannot be tokenized: {error}"));
     let query =
         tokenizer.encode_query(config, &request.query).map_err(|error| failed("query", error))?;
     let (mut pairs, mut tokens) = (Vec::with_capacity(request.documents.len()), 0);

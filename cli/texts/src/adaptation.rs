@@ -124,9 +124,13 @@ pub(crate) fn with_strict_roles(messages: &[ChatMessage], joins_results: bool) -
 pub(crate) fn with_textual_defaults(tool: &Value) -> Value {
     let mut tool = tool.clone();
     let properties = tool.pointer_mut("/function/parameters/properties");
-    for schema in properties.and_then(Value::as_object_mut).into_iter().flat_map(|of| of.values_mut()) {
+    for schema in
+        properties.and_then(Value::as_object_mut).into_iter().flat_map(|of| of.values_mut())
+    {
         let is_concatenated = schema.get("enum").or_else(|| schema.get("oneOf")).is_some();
-        if let Some(default) = schema.get_mut("default").filter(|of| is_concatenated && !of.is_string()) {
+        if let Some(default) =
+            schema.get_mut("default").filter(|of| is_concatenated && !of.is_string())
+        {
             *default = default.to_string().into();
         }
     }

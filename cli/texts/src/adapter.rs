@@ -244,7 +244,8 @@ pub fn names(layout: impl Into<ModuleLayout>, projections: &[Projection]) -> Vec
 fn paths_of_nested_pattern(pattern: &str) -> Option<Vec<String>> {
     let [start, end] = NESTED_PATTERN;
     let paths = pattern.strip_prefix(start)?.strip_suffix(end)?.replace(r"\.", ".");
-    let is_known = |text: &str| Projection::ALL.iter().any(|of| path(ModuleNaming::Llama, *of) == text);
+    let is_known =
+        |text: &str| Projection::ALL.iter().any(|of| path(ModuleNaming::Llama, *of) == text);
     paths.split('|').map(|text| is_known(text).then(|| text.to_owned())).collect()
 }
 

@@ -46,7 +46,8 @@ impl RenderedChat {
         if format.is_some() || prints_reasoning(template) {
             adaptation::extract_reasoning(&mut messages);
         }
-        let (mut messages, mut template) = (adaptation::for_format(format, messages), template.clone());
+        let (mut messages, mut template) =
+            (adaptation::for_format(format, messages), template.clone());
         let last = messages.len() - 1;
         if format == Some(OutputFormat::Gemma) && !messages[last].further_fields.is_empty() {
             template = template.with_variables(&[("enable_thinking".to_owned(), Json::Bool(true))]);
@@ -67,7 +68,8 @@ impl RenderedChat {
                 messages = without;
             }
         }
-        let mut rendered = Self::of_adapted(&Chat { messages, tools: chat.tools.clone() }, &template)?;
+        let mut rendered =
+            Self::of_adapted(&Chat { messages, tools: chat.tools.clone() }, &template)?;
         if format == Some(OutputFormat::Harmony) {
             // An earlier answer ends with `<|end|>` in place of `<|return|>`, and must not teach the
             // model to continue. Its range includes the start that both tokens share.

@@ -68,8 +68,9 @@ impl ModelConfig {
         let name = entries.text("model_type")?.unwrap_or_default();
         if FAMILIES.iter().any(|family| family.multimodal_type == Some(name.as_str())) {
             let (family, text) = nested::decoder_entries(entries, &name)?;
-            let mut config = Self::of_family(text, family)
-                .map_err(|error| TextError::new(format!("in `{}`, {error}", nested::TEXT_CONFIG)))?;
+            let mut config = Self::of_family(text, family).map_err(|error| {
+                TextError::new(format!("in `{}`, {error}", nested::TEXT_CONFIG))
+            })?;
             config.decoder.features.extensions.nested = true;
             return Ok(config);
         }

@@ -94,7 +94,8 @@ impl ConversationRenderer {
         };
         let chat = [ChatMessage::new(USER, "?"), answer];
         let detect = |text: &str| {
-            let own = template.traits.format.and_then(|of| CallFormat::of_output(of, text, &call.name));
+            let own =
+                template.traits.format.and_then(|of| CallFormat::of_output(of, text, &call.name));
             own.or_else(|| CallFormat::detect(text, &call.name, version))
         };
         let call_format = template.render(&chat, &[], false).ok().and_then(|text| detect(&text));

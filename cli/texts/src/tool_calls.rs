@@ -206,7 +206,15 @@ impl ToolCallParser {
     #[must_use]
     pub fn new(names: Vec<String>, version: FrontendVersion) -> Self {
         let (schemas, pending) = (Arc::default(), String::new());
-        Self { names, schemas, version, reads_quoted: false, pending, has_content: false, is_in_calls: false }
+        Self {
+            names,
+            schemas,
+            version,
+            reads_quoted: false,
+            pending,
+            has_content: false,
+            is_in_calls: false,
+        }
     }
 
     /// Sets the JSON schemas of the functions' arguments, by the functions' names. They decide the

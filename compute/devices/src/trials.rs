@@ -99,6 +99,7 @@ impl Trial {
             fused_projections: false,
             experts: None,
             joint_head_norms: false,
+            extensions: Default::default(),
             score_width: 11,
             attention_kinds: vec![AttentionKind { window: 5, ..AttentionKind::full(6, 100) }],
             layer_kinds: vec![0],

@@ -58,7 +58,9 @@ pub(crate) fn key_offset(decoder: &Decoder, layers: Range<usize>) -> usize {
 
 /// Returns the number of heads with a recurrent state in these layers.
 pub(crate) fn state_slots(decoder: &Decoder, layers: Range<usize>) -> usize {
-    let heads = |layer| if let Mixer::DeltaNet(net) = decoder.mixer(layer) { net.value_heads as usize } else { 0 };
+    let heads = |layer| {
+        if let Mixer::DeltaNet(net) = decoder.mixer(layer) { net.value_heads as usize } else { 0 }
+    };
     layers.map(heads).sum()
 }
 

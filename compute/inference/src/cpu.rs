@@ -2,8 +2,8 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights,
-        NormWeights, SequenceChunk,
+        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights,
+        SequenceChunk,
     },
     cache_layout::KvShape,
     cpu_attention::CpuKvPages,
@@ -14,11 +14,15 @@ use crate::{
 use matrixai_kernels::{
     Stopped,
     exact::{
-        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope,
-        Product, ProjectionScratch, StoredMatrix, WeightFormat,
+        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope, Product,
+        ProjectionScratch, StoredMatrix, WeightFormat,
     },
 };
-use matrixai_model::{ModelLoadError, rope::{RopeTable, query_factor}, weights::StoredTensor};
+use matrixai_model::{
+    ModelLoadError,
+    rope::{RopeTable, query_factor},
+    weights::StoredTensor,
+};
 use matrixai_protocol::language::{AttentionKind, Precision};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -291,7 +295,8 @@ impl Backend for CpuBackend {
     ) -> Result<(), Stopped> {
         rope.extend_to(batch.iter().map(SequenceChunk::end).max().unwrap_or(0));
         // Shared keys and values have been normalised and rotated by the layer that computed them.
-        let rotated = if layer.extended.is_some_and(|of| of.read_channel().is_some()) { 1 } else { 2 };
+        let rotated =
+            if layer.extended.is_some_and(|of| of.read_channel().is_some()) { 1 } else { 2 };
         cache.append(scope, layer, batch, qkv.matrix_mut(), |simd, position, parts| {
             for (index, heads) in parts.into_iter().enumerate() {
                 if let Some(norm) = &layer.head_norms[index] {

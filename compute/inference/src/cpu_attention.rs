@@ -45,7 +45,8 @@ impl CpuKvPages {
     /// Returns one head's part of the state in these pages.
     pub(crate) fn state(&self, pages: &[usize], slot: usize) -> &[f32] {
         let KvShape { slot_floats, slots_per_page, .. } = self.shape;
-        &self.pages[pages[slot / slots_per_page]][slot % slots_per_page * slot_floats..][..slot_floats]
+        &self.pages[pages[slot / slots_per_page]][slot % slots_per_page * slot_floats..]
+            [..slot_floats]
     }
 
     /// Lends `work` some heads' parts of each of the `written` states, and the rest of the cache to read.
@@ -59,9 +60,12 @@ impl CpuKvPages {
         let used = slots.start / slots_per_page..slots.end.div_ceil(slots_per_page);
         let numbers: Vec<usize> = written.flat_map(|pages| &pages[used.clone()]).copied().collect();
         numbers.iter().for_each(|page| self.allocate(*page));
-        let mut lent: Vec<Floats> = numbers.iter().map(|page| take(&mut self.pages[*page])).collect();
+        let mut lent: Vec<Floats> =
+            numbers.iter().map(|page| take(&mut self.pages[*page])).collect();
         let states = lent.chunks_mut(used.len()).map(|pages| {
-            let all = pages.iter_mut().flat_map(|page| page.chunks_exact_mut(slot_floats).take(slots_per_page));
+            let all = pages
+                .iter_mut()
+                .flat_map(|page| page.chunks_exact_mut(slot_floats).take(slots_per_page));
             all.skip(slots.start % slots_per_page).take(slots.len()).collect()
         });
         let result = work(self, states.collect());
@@ -188,14 +192,20 @@ impl CpuKvPages {
     }
 
     /// Lists the parts of the pages that a layer reads, by chunk, key-value head and position.
-    fn page_tables<B: Backend>(&self, layer: &AttentionLayer<B>, batch: &[SequenceChunk<'_>]) -> Vec<&[f32]> {
+    fn page_tables<B: Backend>(
+        &self,
+        layer: &AttentionLayer<B>,
+        batch: &[SequenceChunk<'_>],
+    ) -> Vec<&[f32]> {
         let AttentionLayer { key_heads, head_width, cache_offset, .. } = *layer;
         let floats = PageLayout { head_width }.floats();
         let mut parts = Vec::with_capacity(key_heads * batch.iter().map(page_count).sum::<usize>());
         for chunk in batch {
             for head in 0..key_heads {
                 let pages = chunk.pages[..page_count(chunk)].iter();
-                parts.extend(pages.map(|page| &self.pages[*page][cache_offset + head * floats..][..floats]));
+                parts.extend(
+                    pages.map(|page| &self.pages[*page][cache_offset + head * floats..][..floats]),
+                );
             }
         }
         parts

@@ -33,19 +33,36 @@ impl ExtendedOperations<Self> for CpuBackend {
         }
     }
 
-    fn scale(&mut self, scope: &mut PoolScope<'_>, factor: f32, x: &mut CpuBuffer) -> Result<(), Stopped> {
+    fn scale(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        factor: f32,
+        x: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
         scope.rows([x.matrix_mut()], LIGHT, &|simd, _, [x]| simd.scale(x, factor))
     }
 
-    fn soft_cap(&mut self, scope: &mut PoolScope<'_>, cap: f32, x: &mut CpuBuffer) -> Result<(), Stopped> {
+    fn soft_cap(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        cap: f32,
+        x: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
         scope.each(x.values.chunks_mut(CAP_TASK_ELEMENTS), |thread, x| {
             thread.instructions.soft_cap(x, cap);
             thread.record_ops(HEAVY * x.len())
         })
     }
 
-    fn gate_rows(&mut self, scope: &mut PoolScope<'_>, gates: &CpuBuffer, x: &mut CpuBuffer) -> Result<(), Stopped> {
-        scope.rows([x.matrix_mut()], LIGHT, &|simd, row, [x]| simd.scale(x, logistic(gates.values[row])))
+    fn gate_rows(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        gates: &CpuBuffer,
+        x: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        scope.rows([x.matrix_mut()], LIGHT, &|simd, row, [x]| {
+            simd.scale(x, logistic(gates.values[row]))
+        })
     }
 
     fn arrange(
@@ -56,9 +73,13 @@ impl ExtendedOperations<Self> for CpuBackend {
         out: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
         let (projected, shared) = (projected.matrix(), shared.map(CpuBuffer::matrix));
-        scope.rows([out.reshape(projected.rows(), layer.arranged_width())], LIGHT, &|_, row, [out]| {
-            layer.arrange(projected.row(row), shared.map_or(&[], |of| of.row(row)), out);
-        })
+        scope.rows(
+            [out.reshape(projected.rows(), layer.arranged_width())],
+            LIGHT,
+            &|_, row, [out]| {
+                layer.arrange(projected.row(row), shared.map_or(&[], |of| of.row(row)), out);
+            },
+        )
     }
 
     fn gate_heads(
@@ -70,7 +91,9 @@ impl ExtendedOperations<Self> for CpuBackend {
     ) -> Result<(), Stopped> {
         let projected = projected.matrix();
         scope.rows([x.matrix_mut()], HEAVY, &|simd, row, [x]| {
-            layer.gates().for_each(|[head, gate]| simd.sigmoid_gate(&mut x[head], &projected.row(row)[gate]));
+            layer.gates().for_each(|[head, gate]| {
+                simd.sigmoid_gate(&mut x[head], &projected.row(row)[gate])
+            });
         })
     }
 
@@ -93,9 +116,13 @@ impl ExtendedOperations<Self> for CpuBackend {
             let (mut states, mut tasks, mut top) = (states.into_iter(), Vec::new(), 0);
             for chunk in batch {
                 let rows = top..top + chunk.tokens.len();
-                let (x, mut out) = (x.part(rows.clone(), 0..x.columns()), out.take_rows(rows.len()));
-                let mut targets: Vec<_> =
-                    states.by_ref().take(chunk.state.checkpoints.len() + 1).map(Vec::into_iter).collect();
+                let (x, mut out) =
+                    (x.part(rows.clone(), 0..x.columns()), out.take_rows(rows.len()));
+                let mut targets: Vec<_> = states
+                    .by_ref()
+                    .take(chunk.state.checkpoints.len() + 1)
+                    .map(Vec::into_iter)
+                    .collect();
                 for (head, slot) in layer.heads.iter().zip(slots.clone()) {
                     let start = (chunk.position > 0).then(|| cache.state(chunk.state.from, slot));
                     let targets: Vec<_> = targets.iter_mut().filter_map(Iterator::next).collect();
@@ -103,22 +130,27 @@ impl ExtendedOperations<Self> for CpuBackend {
                 }
                 top = rows.end;
             }
-            scope.each(tasks.into_iter(), |thread, (head, (chunk, x), (mut start, targets), out)| {
-                let ends = chunk.state.checkpoints.iter().map(|of| of.position - chunk.position);
-                let (mut out, mut done): (MatrixMut<'_>, _) = (out, 0);
-                for (state, end) in targets.into_iter().zip(ends.chain([x.rows()])) {
-                    match start {
-                        Some(start) => state.copy_from_slice(start),
-                        None => state.fill(0.0),
+            scope.each(
+                tasks.into_iter(),
+                |thread, (head, (chunk, x), (mut start, targets), out)| {
+                    let ends =
+                        chunk.state.checkpoints.iter().map(|of| of.position - chunk.position);
+                    let (mut out, mut done): (MatrixMut<'_>, _) = (out, 0);
+                    for (state, end) in targets.into_iter().zip(ends.chain([x.rows()])) {
+                        match start {
+                            Some(start) => state.copy_from_slice(start),
+                            None => state.fill(0.0),
+                        }
+                        if done < end {
+                            let (x, out) =
+                                (x.part(done..end, 0..x.columns()), out.take_rows(end - done));
+                            head.forward(thread, x, state, Some(out))?;
+                        }
+                        (start, done) = (Some(&*state), end);
                     }
-                    if done < end {
-                        let (x, out) = (x.part(done..end, 0..x.columns()), out.take_rows(end - done));
-                        head.forward(thread, x, state, Some(out))?;
-                    }
-                    (start, done) = (Some(&*state), end);
-                }
-                Ok(())
-            })
+                    Ok(())
+                },
+            )
         })
     }
 
@@ -129,7 +161,8 @@ impl ExtendedOperations<Self> for CpuBackend {
         batch: &[SequenceChunk<'_>],
         projected: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
-        let (table, ids) = (weights.table.matrix(), Vec::from_iter(batch.iter().flat_map(|chunk| chunk.tokens)));
+        let (table, ids) =
+            (weights.table.matrix(), Vec::from_iter(batch.iter().flat_map(|chunk| chunk.tokens)));
         scope.rows([projected.matrix_mut()], HEAVY, &|simd, row, [projected]| {
             let mut found = vec![0.0; projected.len()];
             simd.widen(&table, *ids[row] as usize, 0, &mut found);

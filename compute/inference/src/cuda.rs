@@ -3,8 +3,8 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights,
-        NormWeights, SequenceChunk,
+        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights,
+        SequenceChunk,
     },
     cache_layout::KvShape,
     experts::MixtureWeights,

@@ -397,8 +397,9 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
         };
         let (vocabulary, padding_id) = (config.vocabulary, config.features.padding_id);
         let words = table("word", word_ids.as_ref().map_or(vocabulary, |ids| ids.len() as u32))?;
-        let token_types =
-            (config.token_types > 0).then(|| table("token_type", config.token_types)).transpose()?;
+        let token_types = (config.token_types > 0)
+            .then(|| table("token_type", config.token_types))
+            .transpose()?;
         let positions = table("position", config.positions)?;
         let embedding = match token_types {
             Some(types) if !config.is_extended() => {
@@ -421,7 +422,10 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
         Ok((embedding, self.norm("embeddings")?))
     }
 
-    fn relative_bias(&mut self, config: &EncoderConfig) -> Result<Option<Vec<f32>>, ModelLoadError> {
+    fn relative_bias(
+        &mut self,
+        config: &EncoderConfig,
+    ) -> Result<Option<Vec<f32>>, ModelLoadError> {
         let shape = [config.features.relative_buckets as usize, config.heads as usize];
         let take = || widened(&self.take(&format!("{RELATIVE_BIAS}weight"), &shape)?);
         (shape[0] > 0).then(take).transpose()

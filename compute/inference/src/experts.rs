@@ -83,9 +83,10 @@ impl MixtureWeights {
 impl ExpertGate {
     pub(crate) fn of(plan: &Plan) -> Self {
         match plan.decoder.features.extensions.mixture {
-            MixtureForm::Clamped { limit_e12, steepness_e12, .. } => {
-                Self::Clamped { limit: fraction(limit_e12) as f32, steepness: fraction(steepness_e12) as f32 }
-            }
+            MixtureForm::Clamped { limit_e12, steepness_e12, .. } => Self::Clamped {
+                limit: fraction(limit_e12) as f32,
+                steepness: fraction(steepness_e12) as f32,
+            },
             _ => Self::Plain(plan.activation()),
         }
     }
@@ -109,7 +110,8 @@ impl MixtureScratch {
     ) -> Result<Vec<ExpertRoute>, Stopped> {
         let (settings, width) = (router.settings, x.columns());
         if let Some((weight, epsilon)) = &router.norm {
-            let rows = [&mut self.outer, &mut self.mixed].map(|of| MatrixMut::new(of.fit(x.rows() * width), width));
+            let rows = [&mut self.outer, &mut self.mixed]
+                .map(|of| MatrixMut::new(of.fit(x.rows() * width), width));
             scope.rows(rows, ACTIVATION_OPS, &|simd, row, [y, unit]| {
                 simd.norm(residual.row(row), weight, false, *epsilon, unit, y);
                 simd.scale(y, 1.0 / (width as f32).sqrt());
@@ -120,7 +122,12 @@ impl MixtureScratch {
         let pitch = count.next_multiple_of(LANES);
         let logits = self.logits.fit(x.rows() * pitch);
         let mut padded = MatrixMut::new(logits, pitch);
-        scope.project(x, &[router.matrix.matrix()], padded.take_columns(count), &mut self.projection)?;
+        scope.project(
+            x,
+            &[router.matrix.matrix()],
+            padded.take_columns(count),
+            &mut self.projection,
+        )?;
         for (row, logits) in (0..).zip(logits.chunks_exact_mut(pitch)) {
             if let Some(bias) = &router.bias {
                 scope.instructions().add(&mut logits[..count], bias);
@@ -129,7 +136,8 @@ impl MixtureScratch {
             routes.extend(chosen.map(|(expert, share)| ExpertRoute {
                 expert: expert as u32,
                 row,
-                share: router.share_factors.as_ref().map_or(share, |factors| share * factors[expert]),
+                share:
+                    router.share_factors.as_ref().map_or(share, |factors| share * factors[expert]),
             }));
         }
         routes.sort_by_key(|route| route.expert);

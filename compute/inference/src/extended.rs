@@ -51,13 +51,28 @@ pub(crate) trait ExtendedOperations<B: Backend>: Send {
     fn concatenate(&mut self, parts: [&B::Buffer; 2], out: &mut B::Buffer);
 
     /// Multiplies all values by a number.
-    fn scale(&mut self, scope: &mut PoolScope<'_>, factor: f32, x: &mut B::Buffer) -> Result<(), Stopped>;
+    fn scale(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        factor: f32,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
 
     /// Replaces each value x with cap · tanh(x / cap).
-    fn soft_cap(&mut self, scope: &mut PoolScope<'_>, cap: f32, x: &mut B::Buffer) -> Result<(), Stopped>;
+    fn soft_cap(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        cap: f32,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
 
     /// Multiplies each row by the sigmoid of the only value in the same row of `gates`.
-    fn gate_rows(&mut self, scope: &mut PoolScope<'_>, gates: &B::Buffer, x: &mut B::Buffer) -> Result<(), Stopped>;
+    fn gate_rows(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        gates: &B::Buffer,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
 
     /// Arranges an attention layer's projections and any shared keys and values as queries, keys and values.
     fn arrange(

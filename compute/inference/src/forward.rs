@@ -57,7 +57,8 @@ impl<B: Backend> Network<B> {
         let per_layer = if layers.start == 0 { loader.per_layer_embedding()? } else { None };
         let sublayers = loader.sublayers(layers.clone())?;
         let head = (layers.end == decoder.layers as usize).then(|| loader.head()).transpose()?;
-        let network = Self { embedding, per_layer, head, ..Self::new(backend, &plan, layers, sublayers) };
+        let network =
+            Self { embedding, per_layer, head, ..Self::new(backend, &plan, layers, sublayers) };
         network.confirm()?;
         Ok(network)
     }
@@ -76,8 +77,14 @@ impl<B: Backend> Network<B> {
         Ok(Self::new(backend, plan, index / 2..index / 2 + 1, vec![sublayer]))
     }
 
-    fn new(backend: B, plan: &Plan, layers: Range<usize>, sublayers: Vec<SublayerWeights<B>>) -> Self {
-        let (kv_shape, kinds) = (KvShape::new(&plan.decoder, layers), plan.decoder.attention_kinds());
+    fn new(
+        backend: B,
+        plan: &Plan,
+        layers: Range<usize>,
+        sublayers: Vec<SublayerWeights<B>>,
+    ) -> Self {
+        let (kv_shape, kinds) =
+            (KvShape::new(&plan.decoder, layers), plan.decoder.attention_kinds());
         let channels = plan.channels.iter().map(|_| B::Buffer::default()).collect();
         Self {
             embedding: None,
@@ -187,7 +194,14 @@ impl<B: Backend> Network<B> {
             (vec![0; limits.context], vec![0; limits.context.div_ceil(PAGE_TOKENS)]);
         let chunk = |count: usize| {
             let (tokens, position) = (&tokens[..count], limits.context - count);
-            SequenceChunk { tokens, position, pages: &pages, adapter, outputs: count, state: StateAccess::default() }
+            SequenceChunk {
+                tokens,
+                position,
+                pages: &pages,
+                adapter,
+                outputs: count,
+                state: StateAccess::default(),
+            }
         };
         let prompts = (0..limits.batch_tokens).step_by(limits.context);
         let prompts = prompts.map(|done| chunk(limits.context.min(limits.batch_tokens - done)));
@@ -222,10 +236,17 @@ impl<B: Backend> Network<B> {
                 self.backend.embed(embedding, batch, &mut self.buffers.residual);
                 self.begin_channels(scope, batch, rows)?;
             }
-            (None, Some(input)) if input.len() == rows * self.stream.width() => match &self.stream.widths[..] {
-                [_] => self.set_input(0, input),
-                _ => self.stream.split(input).iter().enumerate().for_each(|(part, of)| self.set_input(part, of)),
-            },
+            (None, Some(input)) if input.len() == rows * self.stream.width() => {
+                match &self.stream.widths[..] {
+                    [_] => self.set_input(0, input),
+                    _ => self
+                        .stream
+                        .split(input)
+                        .iter()
+                        .enumerate()
+                        .for_each(|(part, of)| self.set_input(part, of)),
+                }
+            }
             _ => panic!("exactly the later ranges of layers take one hidden state per token"),
         }
         self.run_sublayers(scope, batch)
@@ -244,7 +265,12 @@ impl<B: Backend> Network<B> {
     }
 
     /// Computes the embeddings of all layers, and clears the channels that later layers write.
-    fn begin_channels(&mut self, scope: &mut PoolScope<'_>, batch: &[SequenceChunk<'_>], rows: usize) -> Result<(), Stopped> {
+    fn begin_channels(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        batch: &[SequenceChunk<'_>],
+        rows: usize,
+    ) -> Result<(), Stopped> {
         let Self { backend, buffers: Buffers { residual, channels, projected, .. }, .. } = self;
         let first = self.per_layer.as_ref().map_or(channels.len(), |of| of.plan.first_channel);
         for (channel, width) in channels[..first].iter_mut().zip(&self.stream.widths[1..]) {
@@ -260,21 +286,40 @@ impl<B: Backend> Network<B> {
         Ok(())
     }
 
-    pub(crate) fn run_sublayers(&mut self, scope: &mut PoolScope<'_>, batch: &[SequenceChunk<'_>]) -> Result<(), Stopped> {
+    pub(crate) fn run_sublayers(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        batch: &[SequenceChunk<'_>],
+    ) -> Result<(), Stopped> {
         let Self { backend, buffers, ropes, cache, sublayers, .. } = self;
         let (output_batch, output_rows) = outputs(batch);
         // Once the last layer has filled the cache, a token matters only if its logits are needed.
-        let drops_rows = self.head.is_some() && batch.iter().any(|chunk| chunk.outputs < chunk.tokens.len());
-        let last = sublayers.iter().rposition(|sublayer| sublayer.fills_cache).filter(|_| drops_rows);
+        let drops_rows =
+            self.head.is_some() && batch.iter().any(|chunk| chunk.outputs < chunk.tokens.len());
+        let last =
+            sublayers.iter().rposition(|sublayer| sublayer.fills_cache).filter(|_| drops_rows);
         let mut batch = batch;
         for (index, weights) in sublayers.iter().enumerate() {
-            let mut pass = SublayerPass { backend, scope, buffers, weights, activation: self.activation, batch };
+            let mut pass = SublayerPass {
+                backend,
+                scope,
+                buffers,
+                weights,
+                activation: self.activation,
+                batch,
+            };
             pass.begin()?;
             if let Some((layer, kind)) = &weights.attention {
                 pass.append_kv((layer, &mut ropes[*kind]), cache)?;
             } else if let Some(layer) = &weights.delta_net {
                 let Buffers { projected, mixed, .. } = pass.buffers;
-                pass.backend.extended().delta_net(pass.scope, (layer, cache), batch, projected, mixed)?;
+                pass.backend.extended().delta_net(
+                    pass.scope,
+                    (layer, cache),
+                    batch,
+                    projected,
+                    mixed,
+                )?;
             } else {
                 pass.feed_forward()?;
                 pass.finish()?;
@@ -300,7 +345,8 @@ impl<B: Backend> Network<B> {
         if self.buffers.channels.is_empty() {
             return self.backend.read([&self.buffers.residual, &self.buffers.update]);
         }
-        let parts: Result<Vec<_>, _> = (0..self.stream.widths.len()).map(|part| self.output(part)).collect();
+        let parts: Result<Vec<_>, _> =
+            (0..self.stream.widths.len()).map(|part| self.output(part)).collect();
         self.joined = self.stream.join(&parts?);
         Ok([&self.joined, self.backend.read([&self.buffers.update])?[0]])
     }
@@ -308,7 +354,10 @@ impl<B: Backend> Network<B> {
     /// Returns the residual stream, which is part 0, or a channel.
     pub(crate) fn output(&mut self, part: usize) -> Result<Vec<f32>, Stopped> {
         let Buffers { residual, channels, .. } = &self.buffers;
-        Ok(self.backend.read([part.checked_sub(1).map_or(residual, |channel| &channels[channel])])?[0].to_vec())
+        Ok(self
+            .backend
+            .read([part.checked_sub(1).map_or(residual, |channel| &channels[channel])])?[0]
+            .to_vec())
     }
 
     /// Returns the last sublayer's output.

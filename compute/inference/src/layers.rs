@@ -88,7 +88,9 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         }
     }
 
-    pub(crate) fn per_layer_embedding(&mut self) -> Result<Option<PerLayerWeights<B>>, ModelLoadError> {
+    pub(crate) fn per_layer_embedding(
+        &mut self,
+    ) -> Result<Option<PerLayerWeights<B>>, ModelLoadError> {
         let Some(plan) = self.plan.per_layer else { return Ok(None) };
         let (projection, norm) = (self.linear(&[plan.projection])?, self.norm(plan.norm)?);
         Ok(Some(PerLayerWeights { plan, table: self.matrix(plan.table), projection, norm }))
@@ -104,7 +106,11 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
     }
 
     /// Loads a sublayer, for a cache that starts with the layer `first`.
-    pub(crate) fn sublayer(&mut self, index: usize, first: usize) -> Result<SublayerWeights<B>, ModelLoadError> {
+    pub(crate) fn sublayer(
+        &mut self,
+        index: usize,
+        first: usize,
+    ) -> Result<SublayerWeights<B>, ModelLoadError> {
         let (plan, layer) = (self.plan, index / 2);
         let (sublayer, decoder) = (&plan.sublayers[index], &plan.decoder);
         let delta_net = match sublayer.mixer {
@@ -117,7 +123,11 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         let branch = match sublayer.mixture.as_ref().and_then(|mixture| mixture.dense) {
             Some(DenseBranch::Gated(gate)) => Some(BranchWeights::Gated(self.linear(&[gate])?)),
             Some(DenseBranch::Normalised([input, output, experts])) => {
-                Some(BranchWeights::Normalised([self.norm(input)?, self.norm(output)?, self.norm(experts)?]))
+                Some(BranchWeights::Normalised([
+                    self.norm(input)?,
+                    self.norm(output)?,
+                    self.norm(experts)?,
+                ]))
             }
             None => None,
         };
@@ -130,7 +140,8 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
             }),
             None => None,
         };
-        let mixture = sublayer.mixture.as_ref().filter(|mixture| self.tensors.contains_key(&mixture.router));
+        let mixture =
+            sublayer.mixture.as_ref().filter(|mixture| self.tensors.contains_key(&mixture.router));
         let mut adapted = |linears: &[Linear]| {
             let base = self.linear(if sublayer.has_projections() { linears } else { &[] });
             base.map(|base| AdaptedLinear { base, adapters: Vec::new() })
@@ -147,17 +158,31 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
             experts: mixture.map(|mixture| self.mixture(mixture)).transpose()?,
             branch,
             embedding,
-            scalar: sublayer.ending.scalar.map(|id| self.values(id, false).map(|all| all[0])).transpose()?,
+            scalar: sublayer
+                .ending
+                .scalar
+                .map(|id| self.values(id, false).map(|all| all[0]))
+                .transpose()?,
         })
     }
 
-    fn attention(&mut self, index: usize, first: usize) -> Result<Option<(AttentionLayer<B>, usize)>, ModelLoadError> {
+    fn attention(
+        &mut self,
+        index: usize,
+        first: usize,
+    ) -> Result<Option<(AttentionLayer<B>, usize)>, ModelLoadError> {
         let (plan, layer) = (self.plan, index / 2);
-        let (sublayer, decoder, kind) = (&plan.sublayers[index], &plan.decoder, plan.decoder.layer_kind(layer));
-        let (true, Mixer::Attention(heads)) = (sublayer.is_attention, decoder.mixer(layer)) else { return Ok(None) };
-        let extended = if let Some(ExtendedMixer::Attention(of)) = sublayer.mixer { Some(of) } else { None };
+        let (sublayer, decoder, kind) =
+            (&plan.sublayers[index], &plan.decoder, plan.decoder.layer_kind(layer));
+        let (true, Mixer::Attention(heads)) = (sublayer.is_attention, decoder.mixer(layer)) else {
+            return Ok(None);
+        };
+        let extended =
+            if let Some(ExtendedMixer::Attention(of)) = sublayer.mixer { Some(of) } else { None };
         let plain = sublayer.head_norms.map_or([None; 2], |norms| norms.map(Some));
-        let [query, key] = extended.map_or(plain, |of| of.norms).map(|norm| norm.map(|norm| self.norm(norm)).transpose());
+        let [query, key] = extended
+            .map_or(plain, |of| of.norms)
+            .map(|norm| norm.map(|norm| self.norm(norm)).transpose());
         let value = extended.and_then(|of| of.value_epsilon).map(|epsilon| {
             let weight = self.backend.load_vector(&vec![1.0; heads.head_width as usize]);
             NormWeights { weight, bias: None, epsilon }
@@ -170,7 +195,9 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
             head_norms: [query?, key?, value],
             extended,
             query_scaling: decoder.features.extensions.query_scaling,
-            sinks: extended.and_then(|of| of.sinks).map_or(Ok(Vec::new()), |id| self.values(id, false))?,
+            sinks: extended
+                .and_then(|of| of.sinks)
+                .map_or(Ok(Vec::new()), |id| self.values(id, false))?,
             window: decoder.attention_kinds()[kind].window as usize,
             scale: plan.score_scale_of(heads.head_width),
         };
@@ -178,7 +205,9 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
     }
 
     fn mixture(&mut self, mixture: &Mixture) -> Result<B::Mixture, ModelLoadError> {
-        let expert = |ids: &Vec<TensorId>| (ids.iter().map(|id| self.tensors[id].clone()).collect(), OnceCell::new());
+        let expert = |ids: &Vec<TensorId>| {
+            (ids.iter().map(|id| self.tensors[id].clone()).collect(), OnceCell::new())
+        };
         let weights = MixtureWeights {
             router: self.router(mixture)?,
             gate: ExpertGate::of(self.plan),
@@ -218,7 +247,9 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         for (first_column, linear) in with_first_columns(linears) {
             if let Some(adapter) = linear.adapter {
                 if let Some(order) = adapter.order {
-                    let reorder = |tensor: &mut StoredTensor| *tensor = tensor.with_values(&order.to_stored(&tensor.values()));
+                    let reorder = |tensor: &mut StoredTensor| {
+                        *tensor = tensor.with_values(&order.to_stored(&tensor.values()))
+                    };
                     self.tensors.entry(order.tensor).and_modify(reorder);
                 }
                 let (a, b) = (self.matrix(adapter.a), self.matrix(adapter.b));
@@ -236,7 +267,11 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
                 biases.push((first_column, self.vector(bias, false)?));
             }
         }
-        Ok(LinearWeights { matrices, biases, is_input_major: linears.iter().any(|of| of.is_input_major) })
+        Ok(LinearWeights {
+            matrices,
+            biases,
+            is_input_major: linears.iter().any(|of| of.is_input_major),
+        })
     }
 
     pub(crate) fn norm(&mut self, norm: Norm) -> Result<NormWeights<B>, ModelLoadError> {

@@ -86,15 +86,25 @@ impl RecurrentState {
 
 impl Sequence {
     /// Yields the prefix cache's keys of the `pages` of the state at a position, which must end a page.
-    fn state_keys(&mut self, position: usize, pages: usize) -> impl DoubleEndedIterator<Item = Hash> + use<> {
+    fn state_keys(
+        &mut self,
+        position: usize,
+        pages: usize,
+    ) -> impl DoubleEndedIterator<Item = Hash> + use<> {
         let key = self.page_key(position / PAGE_TOKENS - 1);
         (0..pages as u64).map(move |index| sha256(&[&key, &index.to_le_bytes()]))
     }
 
     /// Adds a user to all pages of a checkpoint, if the cache has them.
-    fn share_checkpoint(&mut self, pool: &mut PagePool, position: usize, pages: usize) -> Option<Vec<usize>> {
+    fn share_checkpoint(
+        &mut self,
+        pool: &mut PagePool,
+        position: usize,
+        pages: usize,
+    ) -> Option<Vec<usize>> {
         // The last page is evicted first.
-        let mut found: Vec<_> = self.state_keys(position, pages).rev().map_while(|key| pool.share(&key)).collect();
+        let mut found: Vec<_> =
+            self.state_keys(position, pages).rev().map_while(|key| pool.share(&key)).collect();
         found.reverse();
         if found.len() < pages {
             pool.release(&found);
@@ -104,7 +114,9 @@ impl Sequence {
 
     /// Starts from the last checkpoint within the first `cached` pages, and returns the number of pages before it.
     pub(crate) fn resume(&mut self, pool: &mut PagePool, cached: usize, pages: usize) -> usize {
-        let found = (1..=cached).rev().find_map(|count| Some((count, self.share_checkpoint(pool, count * PAGE_TOKENS, pages)?)));
+        let found = (1..=cached).rev().find_map(|count| {
+            Some((count, self.share_checkpoint(pool, count * PAGE_TOKENS, pages)?))
+        });
         let (count, current) = found.unwrap_or_default();
         // A single page is recomputed as quickly as its checkpoint is written.
         let parting = if cached > count + 1 { cached } else { 0 };
@@ -129,7 +141,9 @@ impl Sequence {
         let (end, pages) = (self.computed + count, self.state.current.len());
         let first = self.computed / PAGE_TOKENS * PAGE_TOKENS + PAGE_TOKENS;
         for position in (first..=end).step_by(PAGE_TOKENS) {
-            if (position + PAGE_TOKENS > end || self.will_save(position)) && pool.available() >= pages {
+            if (position + PAGE_TOKENS > end || self.will_save(position))
+                && pool.available() >= pages
+            {
                 let pages = (0..pages).map_while(|_| pool.allocate()).collect();
                 self.state.planned.push(StateCheckpoint { position, pages });
             }
@@ -142,12 +156,15 @@ impl Sequence {
         self.state.current = take(&mut self.state.next);
         for StateCheckpoint { position, pages: own } in take(&mut self.state.planned) {
             let keys = self.state_keys(position, own.len());
-            let pages: Vec<_> = own.iter().zip(keys).map(|(page, key)| pool.publish(*page, &key)).collect();
+            let pages: Vec<_> =
+                own.iter().zip(keys).map(|(page, key)| pool.publish(*page, &key)).collect();
             let (state, is_new) = (&mut self.state, pages == own);
             state.published.push(position);
             if state.wanted.contains(&position) {
                 state.kept.extend(pages);
-            } else if let Some((old, was_new)) = state.latest.replace((StateCheckpoint { position, pages }, is_new)) {
+            } else if let Some((old, was_new)) =
+                state.latest.replace((StateCheckpoint { position, pages }, is_new))
+            {
                 if was_new && old.position / INTERVAL_TOKENS == position / INTERVAL_TOKENS {
                     old.pages.iter().for_each(|page| pool.withdraw_unless_shared(*page));
                 }

@@ -65,7 +65,8 @@ impl EngineLimits {
             let (bytes, needed) = (self.kv_cache_bytes, page_bytes * (1 + states as u64));
             return Err(InferenceError::KvCacheTooSmall { bytes, needed });
         }
-        self.context = self.context.min(positions as usize).min((pages - states).saturating_mul(PAGE_TOKENS));
+        self.context =
+            self.context.min(positions as usize).min((pages - states).saturating_mul(PAGE_TOKENS));
         Ok(pages)
     }
 }
@@ -86,7 +87,11 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) const fn new(limits: EngineLimits, [pages, state_pages]: [usize; 2], sizes: PassSizes) -> Self {
+    pub(crate) const fn new(
+        limits: EngineLimits,
+        [pages, state_pages]: [usize; 2],
+        sizes: PassSizes,
+    ) -> Self {
         Self {
             limits,
             running: Vec::new(),
@@ -239,7 +244,10 @@ impl Scheduler {
 
     /// Lets the cache evict the checkpoints of the youngest sequence that keeps any, and returns whether one did.
     fn release_checkpoints(&mut self) -> bool {
-        self.running.iter_mut().rev().any(|sequence| sequence.state.release_checkpoints(&mut self.pool))
+        self.running
+            .iter_mut()
+            .rev()
+            .any(|sequence| sequence.state.release_checkpoints(&mut self.pool))
     }
 
     fn preempt(&mut self, index: usize) {
@@ -263,9 +271,12 @@ impl Scheduler {
             let newcomer =
                 self.waiting.iter().find(|sequence| !counts.contains_key(&sequence.tenant));
             // The running sequences are about to take the pages of their next states.
-            let states = self.running.iter().map(|of| of.state.missing(self.state_pages)).sum::<usize>() + 2 * self.state_pages;
-            let lacks_pages = newcomer
-                .is_some_and(|of| of.input_length().div_ceil(PAGE_TOKENS) + states > self.pool.available());
+            let states =
+                self.running.iter().map(|of| of.state.missing(self.state_pages)).sum::<usize>()
+                    + 2 * self.state_pages;
+            let lacks_pages = newcomer.is_some_and(|of| {
+                of.input_length().div_ceil(PAGE_TOKENS) + states > self.pool.available()
+            });
             if lacks_pages && self.release_checkpoints() {
                 continue;
             }
@@ -324,7 +335,9 @@ impl Scheduler {
         let position = sequence.parting();
         let Some(index) = (position / PAGE_TOKENS).checked_sub(1) else { return false };
         let key = sequence.page_key(index);
-        self.running.iter_mut().any(|other| other.will_save(position) && other.page_key(index) == key)
+        self.running
+            .iter_mut()
+            .any(|other| other.will_save(position) && other.page_key(index) == key)
     }
 
     /// Returns whether a running sequence is about to publish this page of a waiting sequence.

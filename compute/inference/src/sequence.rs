@@ -3,8 +3,8 @@
 use crate::{
     backend::{AdapterId, SequenceChunk},
     logits::ScoredToken,
-    recurrent::RecurrentState,
     page_pool::PagePool,
+    recurrent::RecurrentState,
     request::{EngineEvent, FinishReason, GenerationRequest, RequestId},
     sampling::{Sampler, SamplerScratch},
     speculation::Speculator,

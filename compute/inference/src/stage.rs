@@ -195,7 +195,10 @@ impl StageEngine {
         }
         let state_pages = self.model.state_pages();
         while entry.sequence.state.missing(state_pages) > 0 {
-            entry.sequence.state.add_page(self.pool.allocate().ok_or(InferenceError::KvCacheFull)?, state_pages);
+            entry
+                .sequence
+                .state
+                .add_page(self.pool.allocate().ok_or(InferenceError::KvCacheFull)?, state_pages);
         }
         entry.received = total;
         if tokens > 0 && !self.ready.contains(&id) {
@@ -279,7 +282,8 @@ impl StageEngine {
         let [hidden, update] = if is_last { [&[][..]; 2] } else { self.model.hidden_states()? };
         let mut top = 0;
         for (entry, count) in batch {
-            let [rows, witnessed] = [width, residual_width].map(|width| top * width..(top + count) * width);
+            let [rows, witnessed] =
+                [width, residual_width].map(|width| top * width..(top + count) * width);
             top += count;
             entry.sequence.computed += count;
             entry.sequence.state.alternate();

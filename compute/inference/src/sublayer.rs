@@ -58,7 +58,13 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         (layer, rope): (&AttentionLayer<B>, &mut B::Rope),
         cache: &mut B::KvPages,
     ) -> Result<(), Stopped> {
-        let Self { backend, scope, buffers: Buffers { projected, unarranged, channels, .. }, batch, .. } = self;
+        let Self {
+            backend,
+            scope,
+            buffers: Buffers { projected, unarranged, channels, .. },
+            batch,
+            ..
+        } = self;
         if let Some(extended) = &layer.extended {
             swap(projected, unarranged);
             let shared = extended.read_channel().map(|channel| &channels[channel]);
@@ -69,13 +75,27 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
             && let Some(SharedKeys::Writes(channel)) = extended.shared
         {
             let [_, keys, values] = extended.columns();
-            backend.extended().copy_columns(projected, keys.start..values.end, &mut channels[channel]);
+            backend.extended().copy_columns(
+                projected,
+                keys.start..values.end,
+                &mut channels[channel],
+            );
         }
         Ok(())
     }
 
-    pub(crate) fn attend(&mut self, layer: &AttentionLayer<B>, cache: &B::KvPages) -> Result<(), Stopped> {
-        let Self { backend, scope, buffers: Buffers { projected, unarranged, mixed, .. }, batch, .. } = self;
+    pub(crate) fn attend(
+        &mut self,
+        layer: &AttentionLayer<B>,
+        cache: &B::KvPages,
+    ) -> Result<(), Stopped> {
+        let Self {
+            backend,
+            scope,
+            buffers: Buffers { projected, unarranged, mixed, .. },
+            batch,
+            ..
+        } = self;
         backend.attend(scope, (layer, cache), batch, projected, mixed)?;
         match layer.extended.as_ref().filter(|extended| extended.has_gate) {
             Some(extended) => backend.extended().gate_heads(scope, extended, unarranged, mixed),
@@ -108,7 +128,9 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
                 backend.linear(scope, gate, normed, mixed)?;
                 backend.extended().gate_rows(scope, mixed, projected)?;
             }
-            BranchWeights::Normalised([_, output, _]) => norm_in_place(*backend, scope, output, projected, mixed)?,
+            BranchWeights::Normalised([_, output, _]) => {
+                norm_in_place(*backend, scope, output, projected, mixed)?
+            }
         }
         backend.add(scope, projected, update)
     }

@@ -59,11 +59,22 @@ pub fn sublayer(
 ) -> Result<[Vec<f32>; 3], InferenceError> {
     let loaded = Network::of_sublayer(CpuBackend::default(), plan, tensors, index);
     let mut network = loaded.map_err(|_| InferenceError::NotFinite)?;
-    let (tokens, part) = (&vec![0; input.residual.len() / plan.width()], plan.sublayers[index].channel().map(|of| 1 + of));
+    let (tokens, part) = (
+        &vec![0; input.residual.len() / plan.width()],
+        plan.sublayers[index].channel().map(|of| 1 + of),
+    );
     let own = tokens.len().div_ceil(PAGE_TOKENS);
-    let (pages, to) = (&Vec::from_iter(0..own), &Vec::from_iter(own..own + network.kv_shape().state_pages));
+    let (pages, to) =
+        (&Vec::from_iter(0..own), &Vec::from_iter(own..own + network.kv_shape().state_pages));
     let state = StateAccess { to, ..StateAccess::default() };
-    let chunk = SequenceChunk { tokens, position: 0, pages, adapter: Some(AdapterId(0)), outputs: 0, state };
+    let chunk = SequenceChunk {
+        tokens,
+        position: 0,
+        pages,
+        adapter: Some(AdapterId(0)),
+        outputs: 0,
+        state,
+    };
     network.set_input(0, input.residual);
     part.into_iter().for_each(|part| network.set_input(part, input.channel));
     network.set_routed(input.routed);
@@ -85,14 +96,16 @@ pub fn embed_per_layer(
     (plan, mut tensors): (&Plan, Vec<(TensorId, StoredTensor)>),
     [x, found]: [&[f32]; 2],
 ) -> Result<Vec<f32>, InferenceError> {
-    let (per_layer, rows) = (plan.per_layer.expect("a decoder with per-layer embeddings"), x.len() / plan.width());
+    let (per_layer, rows) =
+        (plan.per_layer.expect("a decoder with per-layer embeddings"), x.len() / plan.width());
     let table = StoredTensor::of_floats(String::new(), vec![rows, per_layer.projection.outputs]);
     tensors.push((per_layer.table, table.with_values(found)));
     let mut backend = CpuBackend::default();
     let weights = LayerLoader::of_tensors(&mut backend, plan, tensors).per_layer_embedding();
     let weights = weights.ok().flatten().ok_or(InferenceError::NotFinite)?;
     let (tokens, state) = (&Vec::from_iter(0..rows as u32), StateAccess::default());
-    let batch = [SequenceChunk { tokens, position: 0, pages: &[], adapter: None, outputs: 0, state }];
+    let batch =
+        [SequenceChunk { tokens, position: 0, pages: &[], adapter: None, outputs: 0, state }];
     let [mut input, mut projected]: [CpuBuffer; 2] = Default::default();
     backend.write(x, plan.width(), &mut input);
     backend.linear(scope, &weights.projection, &input, &mut projected)?;
@@ -116,11 +129,13 @@ pub fn route(
     let (sublayer, mut backend) = (&plan.sublayers[index], CpuBackend::default());
     let mut loader = LayerLoader::of_tensors(&mut backend, plan, tensors);
     let router = loader.router(sublayer.mixture.as_ref().expect("a mixture"));
-    let (router, norm) = router.ok().zip(loader.norm(sublayer.norm).ok()).ok_or(InferenceError::NotFinite)?;
+    let (router, norm) =
+        router.ok().zip(loader.norm(sublayer.norm).ok()).ok_or(InferenceError::NotFinite)?;
     let [mut input, mut normed]: [CpuBuffer; 2] = Default::default();
     backend.write(x, plan.width(), &mut input);
     backend.norm(scope, &norm, &input, &mut normed)?;
-    let routes = MixtureScratch::default().route(scope, &router, [input.matrix(), normed.matrix()])?;
+    let routes =
+        MixtureScratch::default().route(scope, &router, [input.matrix(), normed.matrix()])?;
     let normed = normed.values.to_vec();
     Ok((normed, routes))
 }

@@ -448,7 +448,11 @@ impl Transformer {
         let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
         let downloaded = self.gpu.as_ref().map(|gpu| self.store.fork(gpu.weights()));
         (downloaded.as_ref().unwrap_or(&self.store))
-            .to_merged_safetensors(&self.plan, with_towers, &mut thread_pool.scope(&mut Unthrottled))
+            .to_merged_safetensors(
+                &self.plan,
+                with_towers,
+                &mut thread_pool.scope(&mut Unthrottled),
+            )
             .expect(UNTHROTTLED)
     }
 

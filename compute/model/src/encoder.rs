@@ -102,7 +102,11 @@ impl EncoderLayout {
     pub const fn names(self) -> EncoderTensorNames {
         const BERT: EncoderTensorNames = EncoderTensorNames {
             prefix: "bert.",
-            attention_inputs: ["attention.self.query", "attention.self.key", "attention.self.value"],
+            attention_inputs: [
+                "attention.self.query",
+                "attention.self.key",
+                "attention.self.value",
+            ],
             attention_output: "attention.output.dense",
             attention_norm: "attention.output",
             head: ["pooler.dense", "classifier"],

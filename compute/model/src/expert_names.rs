@@ -8,11 +8,16 @@ const EXPERTS: &str = ".mlp.experts.";
 /// Translates the names in the files of Mixtral and Gemma 4, and returns any other name unchanged.
 pub(crate) fn usual(name: String) -> String {
     if let Some((block, rest)) = name.split_once(".block_sparse_moe.") {
-        let rest = rest.replace(".w1.", ".gate_proj.").replace(".w2.", ".down_proj.").replace(".w3.", ".up_proj.");
+        let rest = rest
+            .replace(".w1.", ".gate_proj.")
+            .replace(".w2.", ".down_proj.")
+            .replace(".w3.", ".up_proj.");
         return format!("{block}.mlp.{rest}");
     }
     match name.split_once(".experts.") {
-        Some((block, rest)) if block.ends_with(|last: char| last.is_ascii_digit()) => format!("{block}{EXPERTS}{rest}"),
+        Some((block, rest)) if block.ends_with(|last: char| last.is_ascii_digit()) => {
+            format!("{block}{EXPERTS}{rest}")
+        }
         _ => name,
     }
 }
@@ -29,19 +34,30 @@ pub(crate) fn shows_alternation(name: &str) -> bool {
 
 /// Returns the names of the tensors in a stack of all experts, in the order of their bytes, and the shape that
 /// each has. GGUF and version 5 of `transformers` have such stacks.
-pub(crate) fn of_stack(name: &str, shape: &[usize], alternates: bool) -> Option<(Vec<String>, Vec<usize>)> {
+pub(crate) fn of_stack(
+    name: &str,
+    shape: &[usize],
+    alternates: bool,
+) -> Option<(Vec<String>, Vec<usize>)> {
     let (block, stack) = name.strip_suffix(".weight").unwrap_or(name).split_once(EXPERTS)?;
     let (&count, own) = shape.split_first().filter(|(count, _)| **count <= EXPERTS_MAX as usize)?;
     let (parts, shape) = match (stack, own) {
-        ("gate_up_proj", &[rows, columns]) if !alternates && rows.is_multiple_of(2) => {
-            (vec!["gate_proj.weight".to_owned(), "up_proj.weight".to_owned()], vec![rows / 2, columns])
+        ("gate_up_proj", &[rows, columns]) if !alternates && rows.is_multiple_of(2) => (
+            vec!["gate_proj.weight".to_owned(), "up_proj.weight".to_owned()],
+            vec![rows / 2, columns],
+        ),
+        ("gate_proj" | "up_proj" | "down_proj" | "gate_up_proj", [_, _]) => {
+            (vec![format!("{stack}.weight")], own.into())
         }
-        ("gate_proj" | "up_proj" | "down_proj" | "gate_up_proj", [_, _]) => (vec![format!("{stack}.weight")], own.into()),
-        ("gate_up_proj_blocks" | "down_proj_blocks", &[rows, blocks, bytes]) => (vec![stack.to_owned()], vec![rows, blocks * bytes]),
+        ("gate_up_proj_blocks" | "down_proj_blocks", &[rows, blocks, bytes]) => {
+            (vec![stack.to_owned()], vec![rows, blocks * bytes])
+        }
         ("gate_up_proj_scales" | "down_proj_scales", [_, _])
-        | ("gate_proj.bias" | "up_proj.bias" | "down_proj.bias" | "gate_up_proj_bias" | "down_proj_bias", [_]) => {
-            (vec![stack.to_owned()], own.into())
-        }
+        | (
+            "gate_proj.bias" | "up_proj.bias" | "down_proj.bias" | "gate_up_proj_bias"
+            | "down_proj_bias",
+            [_],
+        ) => (vec![stack.to_owned()], own.into()),
         _ => return None,
     };
     let of_expert = |index| parts.iter().map(move |part| format!("{block}{EXPERTS}{index}.{part}"));

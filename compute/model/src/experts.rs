@@ -32,15 +32,19 @@ impl ExpertWeights {
         let parts = [(0, 0, 2), (0, 1, 2), (1, 0, 1)];
         let matrices = match storage {
             ExpertStorage::Separate => separate(),
-            ExpertStorage::InputMajor => parts.map(|(of, first, step)| transposed(&tensors[of], first, step)),
-            ExpertStorage::Mxfp4 => {
-                parts.map(|(of, first, step)| repacked([&tensors[2 * of], &tensors[2 * of + 1]], first, step))
+            ExpertStorage::InputMajor => {
+                parts.map(|(of, first, step)| transposed(&tensors[of], first, step))
             }
+            ExpertStorage::Mxfp4 => parts.map(|(of, first, step)| {
+                repacked([&tensors[2 * of], &tensors[2 * of + 1]], first, step)
+            }),
         };
         let [.., gate, up, down] = tensors else { unreachable!("an expert has three matrices") };
         let inputs = match (storage, up.values()) {
             (ExpertStorage::Separate, up) => [gate.values(), up].concat(),
-            (_, both) => both.iter().step_by(2).chain(both[1..].iter().step_by(2)).copied().collect(),
+            (_, both) => {
+                both.iter().step_by(2).chain(both[1..].iter().step_by(2)).copied().collect()
+            }
         };
         Self { matrices, biases: Some([inputs, down.values()]) }
     }
@@ -50,7 +54,12 @@ impl ExpertWeights {
 fn transposed(tensor: &StoredTensor, first: usize, step: usize) -> StoredTensor {
     /// The number of rows that are read together, which fill a cache line of the result.
     const BAND: usize = 32;
-    fn copy<const N: usize>(from: &[u8], [rows, columns]: [usize; 2], first: usize, step: usize) -> Vec<u8> {
+    fn copy<const N: usize>(
+        from: &[u8],
+        [rows, columns]: [usize; 2],
+        first: usize,
+        step: usize,
+    ) -> Vec<u8> {
         let (from, mut to) = (from.as_chunks::<N>().0, vec![[0; N]; rows * columns / step]);
         for top in (0..rows).step_by(BAND) {
             for (to, column) in to.chunks_exact_mut(rows).zip((first..).step_by(step)) {
@@ -69,10 +78,15 @@ fn transposed(tensor: &StoredTensor, first: usize, step: usize) -> StoredTensor 
 fn repacked([codes, scales]: [&StoredTensor; 2], first: usize, step: usize) -> StoredTensor {
     let (rows, blocks) = (scales.shape[0] / step, scales.shape[1]);
     let mut bytes = Vec::with_capacity(rows * blocks * (1 + CODE_BYTES));
-    let all = codes.bytes().as_chunks::<CODE_BYTES>().0.chunks(blocks).zip(scales.bytes().chunks(blocks));
-    for (codes, scale) in all.skip(first).step_by(step).flat_map(|(codes, scales)| codes.iter().zip(scales)) {
+    let all =
+        codes.bytes().as_chunks::<CODE_BYTES>().0.chunks(blocks).zip(scales.bytes().chunks(blocks));
+    for (codes, scale) in
+        all.skip(first).step_by(step).flat_map(|(codes, scales)| codes.iter().zip(scales))
+    {
         let mut block = [*scale; 1 + CODE_BYTES];
-        for (pair, (low, high)) in block[1..].as_chunks_mut().0.iter_mut().zip(codes.iter().zip(&codes[8..])) {
+        for (pair, (low, high)) in
+            block[1..].as_chunks_mut().0.iter_mut().zip(codes.iter().zip(&codes[8..]))
+        {
             *pair = [low & 15 | high << 4, low >> 4 | high & 240];
         }
         bytes.extend(block);

@@ -48,7 +48,7 @@ pub static FAMILIES: &[ModelFamily] = &[
 ];
 
 /// Iterates over the families that have a GGUF architecture of their own.
-pub fn gguf_architectures() -> impl Iterator<Item = (&'static ModelFamily, &'static GgufArchitecture)>
-{
+pub fn gguf_architectures()
+-> impl Iterator<Item = (&'static ModelFamily, &'static GgufArchitecture)> {
     FAMILIES.iter().filter_map(|family| Some((family, family.gguf.as_ref()?)))
 }

@@ -4,11 +4,15 @@
 pub mod encoder;
 mod error;
 mod expert_names;
+pub mod experts;
+pub mod families;
 mod file;
 pub mod gguf;
+pub mod layer_kinds;
 pub mod pieces;
 pub mod plan;
 pub mod rope;
+pub mod samples;
 pub mod weights;
 
 pub use error::ModelLoadError;

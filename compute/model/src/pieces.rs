@@ -80,7 +80,10 @@ fn users_by_name(plan: &Plan) -> BTreeMap<&str, Vec<u32>> {
     add(plan.decoder.layers - 1, of_linear(&plan.head));
     if plan.decoder.tied {
         // A file may store a tied matrix under either name, or under both.
-        users.insert(HEAD_NAME, users[stem_in(&plan.decoder, &plan.tensors[plan.embedding].name)].clone());
+        users.insert(
+            HEAD_NAME,
+            users[stem_in(&plan.decoder, &plan.tensors[plan.embedding].name)].clone(),
+        );
     }
     users
 }

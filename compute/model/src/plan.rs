@@ -176,7 +176,10 @@ impl Sublayer {
 
     /// Iterates over the sublayer's tensors, including its adapters.
     pub fn tensors(&self) -> impl Iterator<Item = TensorId> {
-        let routed = self.mixture.iter().flat_map(|of| of.experts.iter().flatten().copied().chain(of.router_tensors()));
+        let routed = self
+            .mixture
+            .iter()
+            .flat_map(|of| of.experts.iter().flatten().copied().chain(of.router_tensors()));
         self.unrouted_tensors().chain(routed)
     }
 
@@ -205,9 +208,9 @@ impl Sublayer {
     /// Returns the channel that the sublayer reads or writes. It has at most one.
     pub fn channel(&self) -> Option<usize> {
         match self.mixer {
-            Some(ExtendedMixer::Attention(attention)) => {
-                attention.shared.map(|(SharedKeys::Reads(channel) | SharedKeys::Writes(channel))| channel)
-            }
+            Some(ExtendedMixer::Attention(attention)) => attention
+                .shared
+                .map(|(SharedKeys::Reads(channel) | SharedKeys::Writes(channel))| channel),
             _ => self.ending.embedding.map(|gate| gate.channel),
         }
     }
@@ -231,19 +234,24 @@ impl Plan {
             Family::Llama => ["embed_tokens.weight", "layers", "norm"],
         }
         .map(|name| format!("{model}.{name}"));
-        let mut list = PlanBuilder { decoder, tensors: Vec::new(), key_sources: decoder.key_sources() };
+        let mut list =
+            PlanBuilder { decoder, tensors: Vec::new(), key_sources: decoder.key_sources() };
         let embedding = list.matrix(&embedding, &[vocabulary, width]);
         let positions = (decoder.family == Family::Gpt2)
             .then(|| list.matrix("transformer.wpe.weight", &[decoder.positions as usize, width]));
         let (per_layer, mut sublayers) = (list.per_layer_embedding(model), Vec::new());
         for layer in decoder.all_layers() {
             let block = format!("{blocks}.{layer}");
-            sublayers.extend([true, false].map(|is_attention| list.sublayer((&block, layer), is_attention)));
+            sublayers.extend(
+                [true, false].map(|is_attention| list.sublayer((&block, layer), is_attention)),
+            );
         }
         let norm = list.norm(&norm, decoder.width);
-        let weight = if decoder.tied { embedding } else { list.matrix(HEAD_NAME, &[vocabulary, width]) };
+        let weight =
+            if decoder.tied { embedding } else { list.matrix(HEAD_NAME, &[vocabulary, width]) };
         let (head, own) = (Linear::plain(weight, width, vocabulary), list.tensors.len());
-        for (shape, pair) in decoder.layer_shapes(decoder.all_layers()).zip(sublayers.chunks_mut(2)) {
+        for (shape, pair) in decoder.layer_shapes(decoder.all_layers()).zip(sublayers.chunks_mut(2))
+        {
             let linears = pair.iter_mut().flat_map(|sublayer| {
                 sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection])
             });
@@ -277,7 +285,8 @@ impl Plan {
         self.sublayers
             .iter()
             .flat_map(|sublayer| {
-                let gated = sublayer.ending.embedding.iter().flat_map(|of| [&of.gate, &of.projection]);
+                let gated =
+                    sublayer.ending.embedding.iter().flat_map(|of| [&of.gate, &of.projection]);
                 sublayer.input_projections.iter().chain([&sublayer.output_projection]).chain(gated)
             })
             .chain([&self.head])
@@ -294,7 +303,8 @@ impl Plan {
     pub fn adapter_ranges(&self, layers: &Range<usize>) -> [Range<usize>; 2] {
         let before = |layer: usize| {
             let ids = self.sublayers[..2 * layer].iter().flat_map(Sublayer::unrouted_tensors);
-            let sizes = ids.filter(|id| *id >= self.base_tensors).map(|id| self.tensors[id].range.len());
+            let sizes =
+                ids.filter(|id| *id >= self.base_tensors).map(|id| self.tensors[id].range.len());
             sizes.fold([0, 0], |[tensors, values], size| [tensors + 1, values + size])
         };
         let (start, end) = (before(layers.start), before(layers.end));
@@ -340,7 +350,9 @@ impl Plan {
 
     /// Returns the bound of the soft cap on the logits, if the model has one.
     pub fn logit_cap(&self) -> Option<f32> {
-        Some(self.decoder.features.extensions.logit_cap_e12).filter(|e12| *e12 > 0).map(|e12| fraction(e12) as f32)
+        Some(self.decoder.features.extensions.logit_cap_e12)
+            .filter(|e12| *e12 > 0)
+            .map(|e12| fraction(e12) as f32)
     }
 
     /// Returns the factor of the token embeddings, if the model scales them.

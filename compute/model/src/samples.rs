@@ -17,7 +17,13 @@ use matrixai_protocol::{
 pub fn dense_decoders() -> Vec<(&'static str, Decoder)> {
     let query_scaling = Some(QueryScaling { beta_e12: E12 / 2, period: 3 });
     vec![
-        ("scaled queries", decoder(DecoderFeatures::default(), DecoderExtensions { nested: true, query_scaling, ..Default::default() })),
+        (
+            "scaled queries",
+            decoder(
+                DecoderFeatures::default(),
+                DecoderExtensions { nested: true, query_scaling, ..Default::default() },
+            ),
+        ),
         ("Gated DeltaNet", hybrid(false)),
         ("converted Gated DeltaNet", hybrid(true)),
         ("channels", with_channels()),
@@ -33,12 +39,21 @@ pub fn mixtures() -> Vec<(&'static str, Decoder)> {
         decoder
     };
     let clamped = |storage| {
-        let sinks = decoder(DecoderFeatures::default(), DecoderExtensions { attention_sinks: true, ..Default::default() });
-        with_experts(sinks, MixtureForm::Clamped { limit_e12: E12 / 2, steepness_e12: 2 * E12, storage })
+        let sinks = decoder(
+            DecoderFeatures::default(),
+            DecoderExtensions { attention_sinks: true, ..Default::default() },
+        );
+        with_experts(
+            sinks,
+            MixtureForm::Clamped { limit_e12: E12 / 2, steepness_e12: 2 * E12, storage },
+        )
     };
     vec![
         ("a shared expert", with_experts(hybrid(false), MixtureForm::SharedExpert { inner: 24 })),
-        ("experts beside a dense network", with_experts(with_channels(), MixtureForm::BesideDense { inner: 24 })),
+        (
+            "experts beside a dense network",
+            with_experts(with_channels(), MixtureForm::BesideDense { inner: 24 }),
+        ),
         ("clamped experts", clamped(ExpertStorage::Separate)),
         ("transposed experts", clamped(ExpertStorage::InputMajor)),
         ("experts in MXFP4", clamped(ExpertStorage::Mxfp4)),
@@ -66,7 +81,14 @@ fn decoder(features: DecoderFeatures, extensions: DecoderExtensions) -> Decoder 
 
 /// Returns gated attention between two Gated DeltaNets. A state takes several pages, one of them partly.
 fn hybrid(is_converted: bool) -> Decoder {
-    let net = DeltaNet { key_heads: 2, value_heads: 6, key_width: 8, value_width: 20, taps: 4, is_converted };
+    let net = DeltaNet {
+        key_heads: 2,
+        value_heads: 6,
+        key_width: 8,
+        value_width: 20,
+        taps: 4,
+        is_converted,
+    };
     let attention = AttentionHeads { key_heads: 2, head_width: 8, values_from_keys: false };
     let features = DecoderFeatures {
         head_norms: true,
@@ -81,7 +103,10 @@ fn hybrid(is_converted: bool) -> Decoder {
 
 /// Returns a decoder with per-layer embeddings, whose last layer uses the keys and values of its first.
 fn with_channels() -> Decoder {
-    let partial = AttentionKind { period_factors_e12: vec![E12, E12, 0, 0, 0, 0], ..AttentionKind::full(12, 100) };
+    let partial = AttentionKind {
+        period_factors_e12: vec![E12, E12, 0, 0, 0, 0],
+        ..AttentionKind::full(12, 100)
+    };
     let features = DecoderFeatures {
         head_norms: true,
         output_norms: true,
@@ -94,7 +119,11 @@ fn with_channels() -> Decoder {
     };
     let heads = [(1, 12, true), (2, 8, false)];
     let extensions = DecoderExtensions {
-        mixers: heads.map(|(key_heads, head_width, values_from_keys)| Mixer::Attention(AttentionHeads { key_heads, head_width, values_from_keys })).into(),
+        mixers: heads
+            .map(|(key_heads, head_width, values_from_keys)| {
+                Mixer::Attention(AttentionHeads { key_heads, head_width, values_from_keys })
+            })
+            .into(),
         value_norm: true,
         shared_layers: 1,
         shared_inner: 48,
@@ -115,13 +144,20 @@ pub fn random_safetensors(tensors: &[TensorInfo], seed: u32) -> Vec<u8> {
         let mean = if let Initialiser::Constant(mean) = initialiser { *mean } else { 0.0 };
         let dtype = if expert_names::is_mxfp4_part(name) {
             // These scales give weights of at most 6 · 2⁻⁴.
-            data.extend(words.map(|word| if name.ends_with("scales") { 122 + word as u8 % 2 } else { word as u8 }));
+            data.extend(words.map(|word| {
+                if name.ends_with("scales") { 122 + word as u8 % 2 } else { word as u8 }
+            }));
             "U8"
         } else {
-            data.extend(words.flat_map(|word| (mean + f32::from(word as i16) / 131_072.0).to_le_bytes()));
+            data.extend(
+                words.flat_map(|word| (mean + f32::from(word as i16) / 131_072.0).to_le_bytes()),
+            );
             "F32"
         };
-        entries.push(format!(r#""{name}":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[{start},{}]}}"#, data.len()));
+        entries.push(format!(
+            r#""{name}":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[{start},{}]}}"#,
+            data.len()
+        ));
     }
     let header = format!("{{{}}}", entries.join(","));
     [&(header.len() as u64).to_le_bytes()[..], header.as_bytes(), &data].concat()

@@ -22,8 +22,15 @@ const BUFFERS: [&str; 4] =
     [".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq", "embeddings.position_ids"];
 /// The beginnings of the names of what a multimodal model has besides its decoder: its vision and audio
 /// towers, their projections, and the layers that predict further tokens.
-const OTHER_MODULES: [&str; 7] =
-    ["vision_tower.", "visual.", "multi_modal_projector.", "audio_tower.", "embed_vision.", "embed_audio.", "mtp."];
+const OTHER_MODULES: [&str; 7] = [
+    "vision_tower.",
+    "visual.",
+    "multi_modal_projector.",
+    "audio_tower.",
+    "embed_vision.",
+    "embed_audio.",
+    "mtp.",
+];
 
 /// A tensor as stored in a file.
 #[derive(Debug, Clone)]
@@ -96,7 +103,8 @@ fn match_listed(
     all.retain(|tensor| !is_unused(&plan.decoder, &tensor.name));
     let mut ids: BTreeMap<_, _> =
         wanted.clone().map(|id| (stem(&plan.tensors[id].name), id)).collect();
-    let position_of = |name| all.iter().position(|tensor| stem_in(&plan.decoder, &tensor.name) == stem(name));
+    let position_of =
+        |name| all.iter().position(|tensor| stem_in(&plan.decoder, &tensor.name) == stem(name));
     if plan.decoder.tied && wanted.contains(&plan.embedding) {
         // A weight file may store a tied matrix under the name of the embedding, of the output
         // head, or of both.
@@ -137,9 +145,13 @@ fn match_listed(
 
 /// Returns whether a tensor can be read as one of this shape. GGUF leaves out dimensions of size 1.
 fn has_shape(decoder: &Decoder, tensor: &StoredTensor, shape: &[usize]) -> bool {
-    let squeezed = |shape: &[usize]| Vec::from_iter(shape.iter().copied().filter(|size| *size != 1));
+    let squeezed =
+        |shape: &[usize]| Vec::from_iter(shape.iter().copied().filter(|size| *size != 1));
     let is_transposed = tensor.name.contains(".experts.")
-        && matches!(decoder.features.extensions.mixture, MixtureForm::Clamped { storage: ExpertStorage::InputMajor, .. });
+        && matches!(
+            decoder.features.extensions.mixture,
+            MixtureForm::Clamped { storage: ExpertStorage::InputMajor, .. }
+        );
     let is_equivalent = decoder.is_extended()
         && !tensor.name.contains(".experts.")
         && tensor.shape.last() == shape.last()
@@ -172,7 +184,8 @@ impl StoredTensor {
 
     /// Returns a tensor in memory that has this tensor's format.
     pub(crate) fn rearranged(&self, shape: Vec<usize>, bytes: Vec<u8>) -> Self {
-        let (name, format, range) = (format!("{} (rearranged)", self.name), self.format, 0..bytes.len());
+        let (name, format, range) =
+            (format!("{} (rearranged)", self.name), self.format, 0..bytes.len());
         Self { name, shape, format, file: bytes.into(), range, interleaved_head: 0 }
     }
 
@@ -206,7 +219,11 @@ impl StoredTensor {
     #[must_use]
     pub fn row_bytes(&self) -> usize {
         let columns = self.shape.last().copied().unwrap_or(1);
-        if expert_names::is_mxfp4_part(&self.name) { columns } else { self.format.row_bytes(columns).unwrap_or(1) }
+        if expert_names::is_mxfp4_part(&self.name) {
+            columns
+        } else {
+            self.format.row_bytes(columns).unwrap_or(1)
+        }
     }
 
     /// Views the tensor as a matrix whose rows run along its last dimension. A bias whose
@@ -313,7 +330,8 @@ pub fn header_bytes(beginning: &WeightFile, length: usize) -> Result<usize, Mode
 /// Gives a tensor its usual name, and divides a stack of experts into their matrices.
 fn separate_experts(tensor: StoredTensor, alternates: bool) -> Vec<StoredTensor> {
     let tensor = StoredTensor { name: expert_names::usual(tensor.name), ..tensor };
-    let Some((names, shape)) = expert_names::of_stack(&tensor.name, &tensor.shape, alternates) else {
+    let Some((names, shape)) = expert_names::of_stack(&tensor.name, &tensor.shape, alternates)
+    else {
         return vec![tensor];
     };
     let (start, bytes) = (tensor.range.start, tensor.range.len() / names.len());
@@ -373,18 +391,19 @@ fn parse_safetensors(
     tensors.sort_unstable_by(|a, b| (a.1.data_offsets, &a.0).cmp(&(b.1.data_offsets, &b.0)));
     tensors.retain(|(name, _)| !BUFFERS.iter().any(|ending| name.ends_with(ending)));
     let stored = tensors.into_iter().map(|(name, info)| {
-        let format = match (info.dtype, expert_names::is_mxfp4_part(&expert_names::usual(name.clone()))) {
-            (Dtype::F32, false) => WeightFormat::F32,
-            (Dtype::F16, false) => WeightFormat::F16,
-            (Dtype::BF16, false) => WeightFormat::Bf16,
-            (Dtype::U8, true) => WeightFormat::Mxfp4,
-            (other, _) => {
-                return Err(ModelLoadError::Dtype {
-                    name: quoted(&name),
-                    dtype: format!("{other:?}"),
-                });
-            }
-        };
+        let format =
+            match (info.dtype, expert_names::is_mxfp4_part(&expert_names::usual(name.clone()))) {
+                (Dtype::F32, false) => WeightFormat::F32,
+                (Dtype::F16, false) => WeightFormat::F16,
+                (Dtype::BF16, false) => WeightFormat::Bf16,
+                (Dtype::U8, true) => WeightFormat::Mxfp4,
+                (other, _) => {
+                    return Err(ModelLoadError::Dtype {
+                        name: quoted(&name),
+                        dtype: format!("{other:?}"),
+                    });
+                }
+            };
         // A matrix needs at least one column, and no model has an empty tensor.
         if info.shape.contains(&0) {
             return Err(file_error(&format!("tensor `{name}` is empty")));

@@ -22,6 +22,7 @@ pub struct FlippedBit {
 pub struct Leaf {
     /// The position of the step, as in [`FlippedBit::path`].
     pub path: Vec<u32>,
+    pub name: String,
     /// The size of a unit's inputs in bytes, and an estimate of its operations. Both are 0 for a splice.
     pub input_bytes: usize,
     pub ops: u64,
@@ -46,7 +47,7 @@ impl Direct<'_> {
         self.path.last_mut().into_iter().for_each(|index| *index += 1);
     }
 
-    fn compute(&mut self, step: Step<'_>) -> Computed<Vec<Value>> {
+    fn compute(&mut self, name: Arguments<'_>, step: Step<'_>) -> Computed<Vec<Value>> {
         let contains_fault = self.fault.is_some_and(|fault| fault.path.starts_with(&self.path));
         let (input_bytes, ops) = match &step {
             Step::Unit(unit) => (unit.inputs.iter().map(Value::len).sum(), unit.ops),
@@ -65,9 +66,9 @@ impl Direct<'_> {
             Step::Unit(unit) => self.run(&unit)?,
             Step::Splice(splice) => splice.run()?,
         };
-        self.leaves
-            .iter_mut()
-            .for_each(|leaves| leaves.push(Leaf { path: self.path.clone(), input_bytes, ops }));
+        self.leaves.iter_mut().for_each(|leaves| {
+            leaves.push(Leaf { path: self.path.clone(), name: name.to_string(), input_bytes, ops })
+        });
         Ok(match self.fault {
             Some(fault) if fault.path == self.path => flipped(outputs, fault.bit),
             _ => outputs,
@@ -83,8 +84,8 @@ impl Direct<'_> {
 }
 
 impl Trace for Direct<'_> {
-    fn step(&mut self, _: Arguments<'_>, step: Step<'_>) -> Computed<Vec<Value>> {
-        let outputs = self.compute(step);
+    fn step(&mut self, name: Arguments<'_>, step: Step<'_>) -> Computed<Vec<Value>> {
+        let outputs = self.compute(name, step);
         self.advance();
         outputs
     }

@@ -105,7 +105,10 @@ fn losers(findings: &[DisputeFinding]) -> [bool; 2] {
 }
 
 fn all_work() -> Vec<Work> {
-    trainings::all().into_iter().chain(answers::all()).chain(objectives::all()).collect()
+    [trainings::all, answers::all, objectives::all, encoders::all, extended::all]
+        .into_iter()
+        .flat_map(|all| all())
+        .collect()
 }
 
 #[test]

@@ -37,7 +37,10 @@ fn check(decoder: &Decoder, parameters: u64, expected: [(u64, u64); 3]) {
     let objective = Objective::Grpo(GroupSettings { group: 4, max_tokens: 100, fuel: 0 });
     let trainings = [
         (None, plain),
-        (Some(lora.clone()), TrainingOptions { precision: Precision::Int8, recompute: true, ..plain }),
+        (
+            Some(lora.clone()),
+            TrainingOptions { precision: Precision::Int8, recompute: true, ..plain },
+        ),
         (Some(lora), TrainingOptions { objective, ..plain }),
     ];
     let found = trainings.map(|(lora, options)| {
@@ -57,18 +60,46 @@ fn dense_decoders_keep_their_parameters_operations_and_memory() {
         biased: Family::Gpt2.projections().to_vec(),
         ..llama([50_257, 768, 12, 12, 12, 64, 3_072], true, plain())
     };
-    check(&gpt2, 124_439_808, [(757_780_992, 5_991_944_448), (344_679_936, 390_883_968), (530_402_304, 1_279_887_312)]);
+    check(
+        &gpt2,
+        124_439_808,
+        [(757_780_992, 5_991_944_448), (344_679_936, 390_883_968), (530_402_304, 1_279_887_312)],
+    );
     let qwen2 = Decoder {
         biased: vec![Projection::Query, Projection::Key, Projection::Value],
         ..llama([151_936, 896, 24, 14, 2, 64, 4_864], true, plain())
     };
-    check(&qwen2, 494_032_768, [(3_002_474_496, 22_386_571_264), (1_363_148_800, 981_780_864), (2_080_243_712, 3_109_955_264)]);
+    check(
+        &qwen2,
+        494_032_768,
+        [
+            (3_002_474_496, 22_386_571_264),
+            (1_363_148_800, 981_780_864),
+            (2_080_243_712, 3_109_955_264),
+        ],
+    );
     let norms = DecoderFeatures { head_norms: true, output_norms: true, ..plain() };
     let gemma3 = llama([262_144, 1_152, 26, 4, 1, 256, 6_912], true, norms);
-    check(&gemma3, 999_885_952, [(6_046_433_280, 44_425_209_856), (2_658_500_608, 1_544_994_176), (4_141_178_880, 5_174_908_992)]);
+    check(
+        &gemma3,
+        999_885_952,
+        [
+            (6_046_433_280, 44_425_209_856),
+            (2_658_500_608, 1_544_994_176),
+            (4_141_178_880, 5_174_908_992),
+        ],
+    );
     let fused = DecoderFeatures { fused_projections: true, ..plain() };
     let phi3 = llama([32_064, 3_072, 32, 32, 32, 96, 8_192], false, fused);
-    check(&phi3, 3_821_079_552, [(22_511_222_784, 160_216_129_536), (10_700_587_008, 1_966_252_416), (15_276_441_600, 9_906_904_256)]);
+    check(
+        &phi3,
+        3_821_079_552,
+        [
+            (22_511_222_784, 160_216_129_536),
+            (10_700_587_008, 1_966_252_416),
+            (15_276_441_600, 9_906_904_256),
+        ],
+    );
 }
 
 #[test]

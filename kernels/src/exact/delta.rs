@@ -128,7 +128,8 @@ impl DeltaHead {
         state: &mut [f32],
         mut out: Option<MatrixMut<'_>>,
     ) -> Result<(), Stopped> {
-        let (simd, width, mut segment) = (thread.instructions, self.value_width(), Segment::default());
+        let (simd, width, mut segment) =
+            (thread.instructions, self.value_width(), Segment::default());
         let mut scratch = vec![0.0; 3 * width];
         for rows in pieces(0..x.rows(), SEGMENT_TOKENS) {
             let x = x.part(rows.clone(), 0..x.columns());
@@ -158,7 +159,9 @@ impl DeltaHead {
         segment.gates.clear();
         let features = segment.features.fit(x.rows() * (2 * key_width + padded));
         let rows = features.chunks_exact_mut(2 * key_width + padded);
-        for (token, (convolved, features)) in segment.convolved.chunks(self.channels()).zip(rows).enumerate() {
+        for (token, (convolved, features)) in
+            segment.convolved.chunks(self.channels()).zip(rows).enumerate()
+        {
             simd.silu(convolved, features);
             features[convolved.len()..].fill(0.0);
             let inverse_lengths = [0, 1].map(|part| {
@@ -167,7 +170,8 @@ impl DeltaHead {
                 simd.scale(vector, inverse * self.lengths()[part]);
                 inverse
             });
-            let (beta, decay) = (logistic(x.at(token, self.columns.beta)), self.decay(x.row(token)));
+            let (beta, decay) =
+                (logistic(x.at(token, self.columns.beta)), self.decay(x.row(token)));
             segment.gates.push(TokenGates { beta, decay, inverse_lengths });
         }
         let mut results = std::mem::take(&mut segment.results);
@@ -176,7 +180,13 @@ impl DeltaHead {
     }
 
     /// Fills the segment's window and its convolved channels, and updates the history.
-    fn convolve(&self, simd: InstructionSet, x: Matrix<'_>, history: &mut [f32], segment: &mut Segment) {
+    fn convolve(
+        &self,
+        simd: InstructionSet,
+        x: Matrix<'_>,
+        history: &mut [f32],
+        segment: &mut Segment,
+    ) {
         let channels = self.channels();
         let window = segment.window.fit(history.len() + x.rows() * channels);
         window[..history.len()].copy_from_slice(history);
@@ -224,8 +234,15 @@ impl DeltaHead {
     #[must_use]
     pub fn input_columns(&self) -> [Range<usize>; 6] {
         let (of, keys, values) = (self.columns, self.key_width, self.value_width());
-        [(of.query, keys), (of.key, keys), (of.value, values), (of.gate, values), (of.beta, 1), (of.decay, 1)]
-            .map(|(first, width)| first..first + width)
+        [
+            (of.query, keys),
+            (of.key, keys),
+            (of.value, values),
+            (of.gate, values),
+            (of.beta, 1),
+            (of.decay, 1),
+        ]
+        .map(|(first, width)| first..first + width)
     }
 
     /// Returns the lengths to which a query and a key are scaled.

@@ -116,7 +116,8 @@ impl PagedAttention<'_> {
             let mut shares = [1.0; BAND_ROWS];
             for (row, scores) in scores.chunks_exact_mut(pitch).enumerate() {
                 scores[..self.first_seen(position(row)) - origin].fill(f32::NEG_INFINITY);
-                let (top, total) = instructions.softmax(scores, position(row) + 1 - origin, self.scale);
+                let (top, total) =
+                    instructions.softmax(scores, position(row) + 1 - origin, self.scale);
                 if let Some(sink) = self.sinks.get((band.start + row) % heads) {
                     shares[row] = total / (total + libm::expf(sink - top));
                 }
@@ -148,7 +149,9 @@ impl PagedAttention<'_> {
                 }
                 instructions.add(totals, sums);
             }
-            for ((row, total), share) in band.clone().zip(totals.chunks_exact_mut(width)).zip(shares) {
+            for ((row, total), share) in
+                band.clone().zip(totals.chunks_exact_mut(width)).zip(shares)
+            {
                 if !self.sinks.is_empty() {
                     instructions.scale(total, share);
                 }

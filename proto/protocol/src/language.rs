@@ -168,7 +168,10 @@ impl LanguageSpec {
         let Self { decoder, optimiser, schedule, .. } = self;
         decoder.validate()?;
         require(decoder.features.experts.is_none(), "a mixture of experts cannot be trained")?;
-        require(!decoder.features.extensions.attention_sinks, "attention with sinks cannot be trained")?;
+        require(
+            !decoder.features.extensions.attention_sinks,
+            "attention with sinks cannot be trained",
+        )?;
         require(
             self.lora.is_some() || !decoder.is_extended(),
             "only LoRA adapters can be trained for this architecture",
@@ -221,7 +224,8 @@ impl LanguageSpec {
         let Some(lora) = &self.lora else { return 0 };
         let all = self.decoder.layer_shapes(layers).flat_map(|shape| shape.projections);
         let adapted = all.filter(|(projection, _)| lora.targets.contains(projection));
-        adapted.map(|(_, (inputs, outputs))| u64::from(inputs + outputs)).sum::<u64>() * u64::from(lora.rank)
+        adapted.map(|(_, (inputs, outputs))| u64::from(inputs + outputs)).sum::<u64>()
+            * u64::from(lora.rank)
     }
 
     /// Returns the operations needed to train on an example of mean length.

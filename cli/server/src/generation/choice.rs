@@ -231,7 +231,8 @@ impl ChoiceDecoder {
         }
         let (id, format) = (token.id, self.rules.format);
         // A machine's own list of EOS tokens may include Harmony's `<|end|>`.
-        let is_framing = format.zip(tokenizer.added_text(id)).is_some_and(|(of, text)| of.is_framing(text));
+        let is_framing =
+            format.zip(tokenizer.added_text(id)).is_some_and(|(of, text)| of.is_framing(text));
         let is_eos = tokenizer.eos_ids().contains(&id) && !is_framing;
         self.tokens += 1;
         // A text completion lists its EOS token, because lm-evaluation-harness always drops the

@@ -122,8 +122,11 @@ impl Frontend {
         }
         let names: Vec<String> = schemas.keys().cloned().collect();
         let version = self.tokenizer.version();
-        let mut parser =
-            (!names.is_empty()).then(|| ToolCallParser::new(names, version).with_schemas(schemas).with_format(prompt.call_format));
+        let mut parser = (!names.is_empty()).then(|| {
+            ToolCallParser::new(names, version)
+                .with_schemas(schemas)
+                .with_format(prompt.call_format)
+        });
         if let Some(parser) = &mut parser {
             parser.push(prefill);
         }
@@ -232,7 +235,8 @@ impl Frontend {
     }
 
     pub(super) fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
-        let build = || GrammarCompiler::new(&self.tokenizer, self.vocabulary, &self.grammar_eos_ids);
+        let build =
+            || GrammarCompiler::new(&self.tokenizer, self.vocabulary, &self.grammar_eos_ids);
         self.compiler.get_or_init(build).as_ref().map_err(ApiError::clone)?.compile(source)
     }
 
@@ -286,7 +290,8 @@ impl Frontend {
         let matching = self.tokenizer.skipped_tokens().filter(|(id, text)| {
             *id < self.vocabulary
                 && !self.stop_ids.contains(id)
-                && !format.is_some_and(|of| of.is_framing(text) || of.markers().calls.contains(text))
+                && !format
+                    .is_some_and(|of| of.is_framing(text) || of.markers().calls.contains(text))
                 && stops.iter().any(|stop| text.contains(stop))
         });
         let mut ids: Vec<u32> = matching.map(|(id, _)| id).collect();

@@ -74,8 +74,10 @@ impl MarkedGrammar<'_> {
             CALL_MARKERS.contains(text)
                 || id.is_some_and(|id| self.tokenizer.skipped_text(id).is_none())
         };
-        let all = [&[markers.open, markers.close][..], markers.calls, markers.framing, markers.ends];
-        let visible: Vec<String> = all.concat().into_iter().filter(is_visible).map(literal).collect();
+        let all =
+            [&[markers.open, markers.close][..], markers.calls, markers.framing, markers.ends];
+        let visible: Vec<String> =
+            all.concat().into_iter().filter(is_visible).map(literal).collect();
         let text = match visible.as_slice() {
             [] => "/(?s:.+)/".to_owned(),
             _ => format!("/(?s:.+)/ & ~(/(?s:.*)/ ({}) /(?s:.*)/)", visible.join(" | ")),

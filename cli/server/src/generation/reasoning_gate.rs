@@ -94,7 +94,10 @@ fn ids_of(trie: &TokTrie, texts: &[&str]) -> Vec<u32> {
     (0..trie.vocab_size() as u32).filter(has_text).collect()
 }
 
-pub(super) const fn wire_phase(format: Option<OutputFormat>, phase: ReasoningPhase) -> v1::Reasoning {
+pub(super) const fn wire_phase(
+    format: Option<OutputFormat>,
+    phase: ReasoningPhase,
+) -> v1::Reasoning {
     match (format, phase) {
         (None, ReasoningPhase::Undecided) => v1::Reasoning::Optional,
         (None, ReasoningPhase::Reasoning) => v1::Reasoning::Open,

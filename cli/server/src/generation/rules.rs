@@ -37,7 +37,8 @@ impl TextConstraints for FrontendRules {
         })?;
         let (is_chat, stops) = (rules.is_chat, rules.stops.as_slice().into());
         let (format, phase) = first_phase(rules.reasoning());
-        let rules = Arc::new(ChoiceRules { is_chat, format, phase, stops, ..ChoiceRules::default() });
+        let rules =
+            Arc::new(ChoiceRules { is_chat, format, phase, stops, ..ChoiceRules::default() });
         Ok(Box::new(RuleConstraint {
             grammar: grammar.as_ref().map(|grammar| grammar.fork(rules.grammar_phase())),
             decoder: ChoiceDecoder::new(0, rules, prompt, Echo::default()),

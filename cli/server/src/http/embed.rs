@@ -112,7 +112,9 @@ impl PreparedEmbedding {
         charge.add_output(0);
         Ok(move || {
             let mut response = match &request {
-                EncoderRequest::Embedding(request) => embedding::response(request, tokens, &vectors),
+                EncoderRequest::Embedding(request) => {
+                    embedding::response(request, tokens, &vectors)
+                }
                 EncoderRequest::Rerank(request) => rerank::response(request, tokens, &scores),
             };
             if let Some(id) = id {

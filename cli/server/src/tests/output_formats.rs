@@ -10,7 +10,9 @@ use crate::{
     },
 };
 use matrixai_proto::v1;
-use matrixai_texts::tokenizer::{GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER};
+use matrixai_texts::tokenizer::{
+    GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER,
+};
 use serde_json::{Value, json};
 
 /// A template and its special tokens.
@@ -129,7 +131,10 @@ fn every_format_has_reasoning_text_and_calls_in_all_three_apis() {
             "thinking": { "type": "adaptive" }, "tools": [{ "name": "f", "input_schema": parameters() }],
         });
         let blocks = scripted.server.post("/v1/messages", &body)["content"].take();
-        assert_eq!(json!([blocks[0]["thinking"], blocks[1]["text"], [blocks[2]["input"]]]), expected);
+        assert_eq!(
+            json!([blocks[0]["thinking"], blocks[1]["text"], [blocks[2]["input"]]]),
+            expected
+        );
         let events = scripted.server.named_events("/v1/messages", &body);
         let streamed = ["/delta/thinking", "/delta/text"].map(|pointer| joined(&events, pointer));
         assert_eq!(streamed, ["Look.", "Wait."]);
@@ -145,8 +150,16 @@ fn deviations_from_the_formats_are_understood() {
         (&harmony, header("<|channel|>analysis to=functions.f code"), called.clone()),
         (&harmony, header(" to=functions.f<|channel|>commentary json"), called.clone()),
         (&harmony, header("<|channel|>comment to=f<|channel|>commentary"), called.clone()),
-        (&harmony, header("<|channel|>analysis to=python"), json!(["", "to=python {\"a\":\"x\"}", []])),
-        (&harmony, format!("<|channel|>analysis<|message|>Look.{FINAL}4"), json!(["Look.", "4", []])),
+        (
+            &harmony,
+            header("<|channel|>analysis to=python"),
+            json!(["", "to=python {\"a\":\"x\"}", []]),
+        ),
+        (
+            &harmony,
+            format!("<|channel|>analysis<|message|>Look.{FINAL}4"),
+            json!(["Look.", "4", []]),
+        ),
         (&harmony, format!("{ANALYSIS}{ANALYSIS}{FINAL}4"), json!(["Look.\n\nLook.", "4", []])),
         (&harmony, "No header.".to_owned(), json!(["", "No header.", []])),
         (&gemma, "<|channel>thought\n<channel|>4".to_owned(), json!(["", "4", []])),
@@ -173,10 +186,14 @@ fn schemas_forced_calls_and_stop_sequences_apply_only_after_the_reasoning() {
         (start(MISTRAL), "[THINK]Look.[/THINK]", "", MISTRAL_CALL),
     ] {
         let saying = |text: &str| format!("{reasoning}{header}{text}");
-        let (calling, called) = (format!("{reasoning}{call}"), json!(["Look.", "", [{ "a": "x" }]]));
+        let (calling, called) =
+            (format!("{reasoning}{call}"), json!(["Look.", "", [{ "a": "x" }]]));
         for tools in [Value::Null, tools(parameters(), false)] {
             let typed = request(json!({ "response_format": schema, "tools": tools }));
-            assert_eq!(answer(&scripted, &saying("\"red\""), &typed), json!(["Look.", "\"red\"", []]));
+            assert_eq!(
+                answer(&scripted, &saying("\"red\""), &typed),
+                json!(["Look.", "\"red\"", []])
+            );
             assert!(is_forbidden(&scripted, &saying("\"blue\""), &typed), "{call}");
             assert!(is_forbidden(&scripted, reasoning, &typed), "{call}");
         }
@@ -218,10 +235,16 @@ fn a_grammar_enforces_the_arguments_of_gemma_in_its_own_syntax() {
     let body = request(json!({ "tools": tools, "tool_choice": "required" }));
     for scripted in gemma_servers() {
         // A tilde stands for the delimiter of strings.
-        let call = |text: &str| format!("<|tool_call>call:f{text}<tool_call|>").replace('~', "<|\"|>");
+        let call =
+            |text: &str| format!("<|tool_call>call:f{text}<tool_call|>").replace('~', "<|\"|>");
         let expected = json!({ "a": "x", "b": "red", "z": [{ "n": 1 }, {}] });
-        assert_eq!(answer(&scripted, &call("{a:\"x\",b:~red~,z:[{n:1},{}]}"), &body)[2][0], expected);
-        for wrong in ["{}", "{b:~blue~}", "{a:\"xy\",b:~red~}", "{b:~red~,z:[{n:~1~}]}", "{b:~red~,}"] {
+        assert_eq!(
+            answer(&scripted, &call("{a:\"x\",b:~red~,z:[{n:1},{}]}"), &body)[2][0],
+            expected
+        );
+        for wrong in
+            ["{}", "{b:~blue~}", "{a:\"xy\",b:~red~}", "{b:~red~,z:[{n:~1~}]}", "{b:~red~,}"]
+        {
             assert!(is_forbidden(&scripted, &call(wrong), &body), "{wrong}");
         }
     }
@@ -262,7 +285,11 @@ fn the_conversation_of_an_agent_stays_in_the_format_of_the_model() {
             &continued,
             "[THINK]R[/THINK]T[TOOL_CALLS]f[ARGS]{}[TOOL_CALLS]g[ARGS]{}</s>(tool 1)(tool 2\n\nU)",
         ),
-        (QWEN, &messages, "</function>\n</tool_call><|im_end|>(tool)1<|im_end|>(tool)2<|im_end|>(assistant)<think>\n"),
+        (
+            QWEN,
+            &messages,
+            "</function>\n</tool_call><|im_end|>(tool)1<|im_end|>(tool)2<|im_end|>(assistant)<think>\n",
+        ),
     ] {
         let scripted = start(format);
         scripted.writing("").post(CHAT, &request(json!({ "messages": messages })));
@@ -290,7 +317,8 @@ fn the_effort_reaches_each_format() {
 fn only_the_workers_of_an_extended_decoder_must_know_its_format() {
     let body = request(json!({ "stop": "x", "tool_choice": "required" })).to_string();
     let rules = |is_extended: bool| {
-        let frontend = ModelFrontend::new(&shape(is_extended), &files(GEMMA), CONTEXT, Default::default());
+        let frontend =
+            ModelFrontend::new(&shape(is_extended), &files(GEMMA), CONTEXT, Default::default());
         let mut request = frontend.unwrap().prepare((CHAT, body.as_bytes()), "name", 0).unwrap();
         request.sequences.remove(0).rules.unwrap()
     };
@@ -315,9 +343,7 @@ fn a_long_conversation_fits_the_budget_of_a_quadratic_template() {
 #[test]
 fn media_are_refused_in_all_three_apis_and_in_batches() {
     let scripted = start(GEMMA);
-    let body = |field: &str, kind: &str| {
-        json!({ "model": DECODER, field: [{ "role": "user", "content": [{ "type": kind }] }] })
-    };
+    let body = |field: &str, kind: &str| json!({ "model": DECODER, field: [{ "role": "user", "content": [{ "type": kind }] }] });
     for (path, field, kind) in [
         (CHAT, "messages", "image_url"),
         (CHAT, "messages", "input_audio"),
@@ -326,7 +352,11 @@ fn media_are_refused_in_all_three_apis_and_in_batches() {
         ("/v1/messages", "messages", "image"),
     ] {
         let reply = scripted.server.call("POST", path, &body(field, kind).to_string());
-        assert!(reply.status == 400 && reply.text.contains("only the text model"), "{}", reply.text);
+        assert!(
+            reply.status == 400 && reply.text.contains("only the text model"),
+            "{}",
+            reply.text
+        );
     }
     let frontend = ModelFrontend::new(&shape(true), &files(GEMMA), CONTEXT, Default::default());
     let line = body("messages", "image_url").to_string();

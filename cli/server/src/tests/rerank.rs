@@ -89,7 +89,8 @@ fn results_are_sorted_and_equal_on_any_machine_and_in_any_batch() {
 #[test]
 fn wrong_models_and_parameters_are_refused() {
     let server = start();
-    let refusal = |url, body: Value, code| server.call("POST", url, &body.to_string()).error(400, code);
+    let refusal =
+        |url, body: Value, code| server.call("POST", url, &body.to_string()).error(400, code);
     for (url, body, reason) in [
         (RERANK_URL, request(json!({ "model": ENCODER })), "is not a reranker"),
         (RERANK_URL, request(json!({ "model": DECODER })), "is not a reranker"),
@@ -151,5 +152,7 @@ fn a_response_is_derived_from_one_score_for_each_pair() {
     };
     let best = json!({ "index": 1, "relevance_score": 0.5, "document": { "text": "cat" } });
     assert_eq!(respond([vec![0.25], vec![0.5]]).unwrap()["results"][0], best);
-    assert!(respond([vec![0.25], vec![]]).is_err() && respond([vec![0.25], vec![f32::NAN]]).is_err());
+    assert!(
+        respond([vec![0.25], vec![]]).is_err() && respond([vec![0.25], vec![f32::NAN]]).is_err()
+    );
 }

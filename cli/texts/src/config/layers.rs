@@ -35,7 +35,8 @@ pub(super) fn read(
         Some(default) => global_heads(entries, default, usual, &is_sliding)?,
         None => usual,
     };
-    let rope = rope::read(entries, family, [global.head_width, usual.head_width], decoder.positions)?;
+    let rope =
+        rope::read(entries, family, [global.head_width, usual.head_width], decoder.positions)?;
     (decoder.rotary_base, decoder.positions) = (rope.full.rotary_base, rope.positions);
     decoder.features.extensions.query_scaling = rope.query_scaling;
     // A window that covers the whole context has no effect.
@@ -138,11 +139,7 @@ fn overridden_heads(
 
 /// Returns for each layer whether it applies RoPE. Despite its name, `no_rope_layers` has a 1 for
 /// the layers that do.
-fn layers_with_rope(
-    entries: &mut Entries,
-    family: &ModelFamily,
-    layers: u32,
-) -> Result<Vec<bool>> {
+fn layers_with_rope(entries: &mut Entries, family: &ModelFamily, layers: u32) -> Result<Vec<bool>> {
     let Some(default) = family.no_rope_interval else { return Ok(vec![true; layers as usize]) };
     let regular = all_but_every(entries, ("no_rope_layer_interval", default), layers)?;
     Ok(per_layer(entries, "no_rope_layers", [json!(0), json!(1)], layers)?.unwrap_or(regular))
@@ -173,8 +170,10 @@ fn sliding_layers(
         WindowRule::None => entries.require_one_of("sliding_window", &[]).map(|()| 0)?,
         _ => entries.nullable_integer("sliding_window", Some(default))?.unwrap_or(0),
     };
-    let has_switch =
-        matches!(windows, WindowRule::Later { .. } | WindowRule::Optional { .. } | WindowRule::WithoutRope);
+    let has_switch = matches!(
+        windows,
+        WindowRule::Later { .. } | WindowRule::Optional { .. } | WindowRule::WithoutRope
+    );
     if has_switch && entries.flag("use_sliding_window")? != Some(true) {
         window = 0;
     }

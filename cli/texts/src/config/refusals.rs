@@ -63,7 +63,8 @@ pub(super) fn refuse_variants(entries: &mut Entries) -> Result<()> {
 
 /// Builds the error for a checkpoint that has these settings of quantisation in the entry `name`.
 pub(super) fn quantised(name: &str, settings: &Value) -> TextError {
-    let method = settings["quant_method"].as_str().map(|method| format!(" with {}", quoted(method)));
+    let method =
+        settings["quant_method"].as_str().map(|method| format!(" with {}", quoted(method)));
     TextError::new(format!(
         "`{name}` shows that the weights are quantised{}, which is not supported in this model's \
          safetensors files: use its BF16 checkpoint, or a GGUF file for quantised weights",

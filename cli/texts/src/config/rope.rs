@@ -138,8 +138,7 @@ impl Surroundings<'_> {
         let is_proportional = self.family.partial_rope == PartialRope::Proportional
             && rope_type.as_deref() == Some("proportional");
         let proportion = if is_proportional { group.positive(FRACTION)? } else { None };
-        let fraction =
-            rotary_fraction(&mut group, self.family)?.unwrap_or(self.rotary_fraction);
+        let fraction = rotary_fraction(&mut group, self.family)?.unwrap_or(self.rotary_fraction);
         let mut kind = AttentionKind::full(
             (f64::from(self.head_width) * fraction) as u32,
             base(&mut group, "rope_theta")?.unwrap_or(default_base),
@@ -153,9 +152,7 @@ impl Surroundings<'_> {
         let scaling = match rope_type.as_deref() {
             _ if is_proportional => proportional(&mut group, pairs, proportion.unwrap_or(1.0))?,
             None | Some("default") => Scaling { period_factors: Vec::new(), magnitude: 1.0 },
-            Some(name)
-                if name == "longrope" || self.family.longrope_aliases.contains(&name) =>
-            {
+            Some(name) if name == "longrope" || self.family.longrope_aliases.contains(&name) => {
                 // Beyond the original length, `transformers` switches the whole sequence to the
                 // long factors. A token's result would then depend on the tokens after it.
                 positions = positions.min(original);

@@ -92,7 +92,10 @@ fn describes(family: &ModelFamily, decoder: &Decoder, layers: &[&AttentionKind])
     let has_kind = |kind: &&AttentionKind| {
         let has_rope = match kind.rotary_width {
             0 => family.no_rope_interval.is_some(),
-            width => width == decoder.head_width || matches!(family.partial_rope, PartialRope::Leading { .. }),
+            width => {
+                width == decoder.head_width
+                    || matches!(family.partial_rope, PartialRope::Leading { .. })
+            }
         };
         has_rope && (kind.window == 0 || family.windows != WindowRule::None)
     };

@@ -33,7 +33,10 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// Returns `None` if the file has no tokenizer.
-    pub(super) fn of(metadata: &GgufMetadata<'_>, architecture: &GgufArchitecture) -> Result<Option<Self>> {
+    pub(super) fn of(
+        metadata: &GgufMetadata<'_>,
+        architecture: &GgufArchitecture,
+    ) -> Result<Option<Self>> {
         match metadata.text("tokenizer.ggml.model")? {
             None | Some("none" | "no_vocab") => Ok(None),
             Some("llama") => Ok(Some(Self {
@@ -102,8 +105,9 @@ impl Pipeline {
             });
             sequence([step, bytes(false)])
         };
-        let split =
-            |words: &str, digits: &str, trailing: &str| split_with(words, digits, trailing, r"\p{L}");
+        let split = |words: &str, digits: &str, trailing: &str| {
+            split_with(words, digits, trailing, r"\p{L}")
+        };
         let words = format!(r"{CONTRACTION}|{WORD_PREFIX}\p{{L}}+");
         let cased_words = |suffix: &str| {
             format!(
@@ -131,7 +135,12 @@ impl Pipeline {
             "qwen35" => {
                 pipeline.normalizer = json!({ "type": "NFC" });
                 let letters = r"\p{L}\p{M}";
-                split_with(&format!("{CONTRACTION}|{WORD_PREFIX}[{letters}]+"), "", r"\r\n", letters)
+                split_with(
+                    &format!("{CONTRACTION}|{WORD_PREFIX}[{letters}]+"),
+                    "",
+                    r"\r\n",
+                    letters,
+                )
             }
             "tekken" => {
                 (pipeline.ignores_merges, pipeline.adds_bos) = (true, true);

@@ -108,7 +108,10 @@ fn the_model_type_sets_the_features_and_the_usable_positions() {
     assert_eq!(read(r#""xlm-roberta""#).unwrap(), (EncoderFeatures::ROBERTA, 2, 510, true));
     let shifted = EncoderFeatures { padding_id: Some(3), ..EncoderFeatures::ROBERTA };
     assert_eq!(read(r#""roberta","pad_token_id":3"#).unwrap(), (shifted, 2, 508, true));
-    assert_eq!(read(r#""mpnet","pad_token_id":3"#).unwrap(), (EncoderFeatures::MPNET, 0, 510, true));
+    assert_eq!(
+        read(r#""mpnet","pad_token_id":3"#).unwrap(),
+        (EncoderFeatures::MPNET, 0, 510, true)
+    );
     assert!(read(r#""mpnet","relative_attention_num_buckets":64"#).is_err());
 }
 

@@ -63,7 +63,8 @@ fn logits(decoder: Decoder) -> Vec<f32> {
         options: Default::default(),
     };
     let mut model = Transformer::new(&spec, &[], None, &[0; 32], 1).unwrap();
-    let weights = model.layout().iter().flat_map(|tensor| weights(&tensor.name, tensor.range.len()));
+    let weights =
+        model.layout().iter().flat_map(|tensor| weights(&tensor.name, tensor.range.len()));
     let weights: Vec<f32> = weights.collect();
     model.restart(&weights);
     let ids: Vec<u32> = (0..24).map(|i| (i * i + i / 3) % 11).collect();

@@ -68,7 +68,8 @@ fn an_end_token_is_recognised_whatever_its_type() {
 
 #[test]
 fn harmony_continues_after_the_end_of_a_message() {
-    let tokens = ["a", "b", "Ġ", "ab", "Ġab", "ba", "<s>", "<|return|>", "<|end|>", "<|call|>", "c"];
+    let tokens =
+        ["a", "b", "Ġ", "ab", "Ġab", "ba", "<s>", "<|return|>", "<|end|>", "<|call|>", "c"];
     let ends = |architecture: &str| {
         let writer = byte_level("gpt-4o").texts("tokenizer.ggml.tokens", &tokens);
         let model = tokenizer(writer.text("general.architecture", architecture)).unwrap();
@@ -80,8 +81,19 @@ fn harmony_continues_after_the_end_of_a_message() {
 #[test]
 fn gemma_4_has_listed_merges_and_special_markers() {
     let tokens = [
-        "<eos>", "<bos>", "<unk>", "<0xC3>", "<0xA9>", "▁", "a", "b", "▁a", "ab", "<turn|>",
-        "<|tool_response>", "<|channel>",
+        "<eos>",
+        "<bos>",
+        "<unk>",
+        "<0xC3>",
+        "<0xA9>",
+        "▁",
+        "a",
+        "b",
+        "▁a",
+        "ab",
+        "<turn|>",
+        "<|tool_response>",
+        "<|channel>",
     ];
     let writer = GgufWriter::default()
         .text("general.architecture", "gemma4")

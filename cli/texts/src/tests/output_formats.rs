@@ -101,8 +101,14 @@ fn the_calls_of_an_earlier_turn_are_trained_without_their_results() {
         { "role": "assistant", "content": "A2" },
     ]);
     for (template, expected) in [
-        (GEMMA, "tool_call>call:f{a:<|\"|>x<|\"|>}<tool_call|><|tool_response>»3<tool_response|>«A1<turn|>»"),
-        (QWEN, "(assistant)«<tool_call>\n<function=f>\n</function>\n</tool_call><|im_end|>»(tool)3"),
+        (
+            GEMMA,
+            "tool_call>call:f{a:<|\"|>x<|\"|>}<tool_call|><|tool_response>»3<tool_response|>«A1<turn|>»",
+        ),
+        (
+            QWEN,
+            "(assistant)«<tool_call>\n<function=f>\n</function>\n</tool_call><|im_end|>»(tool)3",
+        ),
         (HARMONY, "« to=functions.f<|channel|>commentary json<|message|>{\"a\": \"x\"}<|call|>»"),
     ] {
         let text = marked(template, &messages);
@@ -121,7 +127,8 @@ fn media_in_training_data_are_refused() {
 
 #[test]
 fn a_processor_template_is_used_and_gets_its_content_as_parts() {
-    let template = "{% for m in messages %}{% for part in m.content %}{{ part.text }}{% endfor %}{% endfor %}";
+    let template =
+        "{% for m in messages %}{% for part in m.content %}{{ part.text }}{% endfor %}{% endfor %}";
     let (mut files, json) = (files("own"), json!({ "chat_template": template }).to_string());
     add_processor_template(&mut files, &json).unwrap();
     assert_eq!(files.remove(TEMPLATE).unwrap(), "own");
@@ -152,19 +159,33 @@ fn cut(draw: &mut Draw, text: &str) -> Vec<String> {
 fn a_splitter_does_not_depend_on_how_the_text_arrives() {
     let (tokenizer, mut draw) = (extended(HARMONY), Draw::new(&[1; 32], 0));
     let mut words: Vec<&str> = MARKERS.split(' ').collect();
-    words.extend(["analysis", "final", " to=functions.f", "assistant", "thought", "\n", " ", "é", "{}"]);
+    words.extend([
+        "analysis",
+        "final",
+        " to=functions.f",
+        "assistant",
+        "thought",
+        "\n",
+        " ",
+        "é",
+        "{}",
+    ]);
     let ordinary = tokenizer.encode_verbatim("a").unwrap()[0];
     for round in 0..6000 {
         let format = [OutputFormat::Mistral, OutputFormat::Gemma, OutputFormat::Harmony][round % 3];
-        let phase = if round % 2 == 0 { ReasoningPhase::Undecided } else { ReasoningPhase::Reasoning };
+        let phase =
+            if round % 2 == 0 { ReasoningPhase::Undecided } else { ReasoningPhase::Reasoning };
         let output: Vec<&str> = (0..12).map(|_| pick(&mut draw, &words)).collect();
         let mut split = || {
-            let (mut splitter, mut all) = (OutputSplitter::new(Some(format), phase), SplitText::default());
+            let (mut splitter, mut all) =
+                (OutputSplitter::new(Some(format), phase), SplitText::default());
             let is_text = |word: &str| tokenizer.added_id(word).is_none();
             for run in output.chunk_by(|one, next| is_text(one) && is_text(next)) {
                 match tokenizer.added_id(run[0]) {
                     // Only some vocabularies show the text of their markers.
-                    Some(id) => all.append(&splitter.push(&tokenizer, id, ["", run[0]][round / 6 % 2])),
+                    Some(id) => {
+                        all.append(&splitter.push(&tokenizer, id, ["", run[0]][round / 6 % 2]))
+                    }
                     None => {
                         for piece in cut(&mut draw, &run.concat()) {
                             all.append(&splitter.push(&tokenizer, ordinary, &piece));
@@ -201,7 +222,8 @@ fn gemma_value(draw: &mut Draw, kind: usize, depth: usize) -> (Value, String) {
     match kind {
         0 => {
             let entries = ["a", "b-c", "é_1"].into_iter().zip(members(draw));
-            let entries = entries.map(|(key, (value, text))| ((key, value), format!("{key}:{text}")));
+            let entries =
+                entries.map(|(key, (value, text))| ((key, value), format!("{key}:{text}")));
             let (entries, texts): (Vec<_>, Vec<_>) = entries.unzip();
             (entries.into_iter().collect(), format!("{{{}}}", texts.join(",")))
         }

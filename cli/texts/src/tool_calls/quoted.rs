@@ -132,7 +132,8 @@ fn ends_member(text: &str, close: char) -> bool {
 /// prose and source code would have a space.
 fn begins_with_key(text: &str) -> bool {
     read_key(text, is_key_character).is_some()
-        || !text.starts_with(' ') && read_key(text, |of| of == ' ' || is_key_character(of)).is_some()
+        || !text.starts_with(' ')
+            && read_key(text, |of| of == ' ' || is_key_character(of)).is_some()
 }
 
 fn read_json_string(text: &str) -> Option<(String, &str)> {

@@ -267,7 +267,9 @@ fn embeddings() {
     for config in [config, roberta] {
         assert_agreement("embeddings", |device| {
             let mut encoder = Encoder::on_device(device, &config, &[file.clone().into()]).unwrap();
-            encoder.embed_with_witnesses(&mut thread_pool().scope(&mut Unthrottled), &texts).unwrap()
+            encoder
+                .embed_with_witnesses(&mut thread_pool().scope(&mut Unthrottled), &texts)
+                .unwrap()
         });
     }
 }

@@ -7,7 +7,11 @@ use matrixai_inference::{
 };
 use matrixai_kernels::exact::{InstructionSet, ThreadPool, WeightFormat};
 use matrixai_model::{WeightFile, gguf};
-use matrixai_protocol::{Sha256, language::{Decoder, Projection}, philox::Draw};
+use matrixai_protocol::{
+    Sha256,
+    language::{Decoder, Projection},
+    philox::Draw,
+};
 
 const REQUESTS: usize = 1000;
 /// The number of requests for the portable instruction set, which may have to emulate fused
@@ -103,7 +107,13 @@ fn request(number: usize, adapters: &[Option<AdapterId>]) -> GenerationRequest {
 }
 
 fn answers(file: &WeightFile, simd: InstructionSet, setting: Setting, count: usize) -> Vec<Answer> {
-    answers_of((&gguf::decoder(file).unwrap(), file), [Projection::Value, Projection::Gate], simd, setting, count)
+    answers_of(
+        (&gguf::decoder(file).unwrap(), file),
+        [Projection::Value, Projection::Gate],
+        simd,
+        setting,
+        count,
+    )
 }
 
 /// Answers the first requests with a model and two adapters, each of which has one of the targets.
@@ -118,7 +128,8 @@ pub(crate) fn answers_of(
     let [first, second] = [lora(2, &targets[..1]), lora(4, &targets[1..])]
         .map(|lora| model.add_adapter(&lora, &random_file(decoder, Some(&lora))).unwrap());
     let limits = EngineLimits {
-        kv_cache_bytes: (setting.pages + setting.pages.min(6) * model.state_pages() as u64) * model.page_bytes(),
+        kv_cache_bytes: (setting.pages + setting.pages.min(6) * model.state_pages() as u64)
+            * model.page_bytes(),
         batch_sequences: setting.sequences,
         batch_tokens: setting.batch_tokens,
         reuses_prefixes: setting.reuses_prefixes,

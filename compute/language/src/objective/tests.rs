@@ -56,7 +56,7 @@ fn job(decoder: Decoder, objective: Objective, precision: Precision, rule: Rewar
             .with_reward_data(RewardData::new(rewards, records, texts, vec![35, 36]).unwrap())
             .unwrap();
     }
-    let mut language = spec(decoder.clone(), 1, decoder.projections());
+    let mut language = spec(decoder.clone(), 1, &decoder.projections());
     (language.options.objective, language.options.precision) = (objective, precision);
     (language.sequence, language.mean_tokens, language.watched) = (80, tokens.mean_tokens(), 8);
     (language.schedule.peak_e12, language.schedule.steps) = (E12 / 50, 64);

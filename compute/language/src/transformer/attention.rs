@@ -11,7 +11,10 @@ use matrixai_kernels::{
         AttentionHead, BLOCK, Floats, HeadGradients, InstructionSet, Matrix, MatrixMut, PoolScope,
     },
 };
-use matrixai_model::{plan::Plan, rope::{RopeTable, query_factor}};
+use matrixai_model::{
+    plan::Plan,
+    rope::{RopeTable, query_factor},
+};
 use matrixai_protocol::language::{Mixer, QueryScaling};
 use std::{
     collections::BTreeMap,
@@ -83,7 +86,10 @@ impl Attention {
                 query_scaling: decoder.features.extensions.query_scaling,
             })
         });
-        Self { kinds: kinds.collect(), layer_kinds: decoder.all_layers().map(|i| decoder.layer_kind(i)).collect() }
+        Self {
+            kinds: kinds.collect(),
+            layer_kinds: decoder.all_layers().map(|i| decoder.layer_kind(i)).collect(),
+        }
     }
 
     pub(super) fn of_layer(&mut self, layer: usize) -> &mut LayerAttention {
@@ -235,7 +241,10 @@ impl LayerAttention {
             let position = micro_batch.positions[row];
             self.rope.rotate(simd, heads, self.head_dim, position, sign);
             if let Some(scaling) = self.query_scaling {
-                simd.scale(&mut heads[..self.heads * self.head_dim], query_factor(scaling, position));
+                simd.scale(
+                    &mut heads[..self.heads * self.head_dim],
+                    query_factor(scaling, position),
+                );
             }
         })
     }

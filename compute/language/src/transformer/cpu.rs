@@ -327,7 +327,12 @@ impl Layers for CpuLayers<'_> {
 
 impl CpuLayers<'_> {
     /// Applies RMSNorm with this weight and epsilon to each head of `x` in place.
-    fn norm_heads(&mut self, (weight, epsilon): (&[f32], f32), x: MatrixMut<'_>, saved: &mut Normalised<Floats>) -> Result<(), Stopped> {
+    fn norm_heads(
+        &mut self,
+        (weight, epsilon): (&[f32], f32),
+        x: MatrixMut<'_>,
+        saved: &mut Normalised<Floats>,
+    ) -> Result<(), Stopped> {
         let (rows, columns, width) = (x.rows(), x.columns(), weight.len());
         let buffers = [
             x,
@@ -344,7 +349,12 @@ impl CpuLayers<'_> {
         })
     }
 
-    fn norm_heads_backward(&mut self, weight: &[f32], saved: &Normalised<Floats>, g: MatrixMut<'_>) -> Result<(), Stopped> {
+    fn norm_heads_backward(
+        &mut self,
+        weight: &[f32],
+        saved: &Normalised<Floats>,
+        g: MatrixMut<'_>,
+    ) -> Result<(), Stopped> {
         let (width, unit) = (weight.len(), Matrix::new(&saved.unit, g.columns()));
         let factors = Matrix::new(&saved.factors, unit.columns() / width);
         self.scope.rows([g], 2 * LIGHT, &|simd, row, [g]| {

@@ -27,7 +27,12 @@ pub(super) struct ExtendedActivations {
 /// [`super::layers::Layers`].
 pub(super) trait ExtendedLayers<B> {
     /// Computes the embeddings of all layers from those of the tokens.
-    fn embed_per_layer(&mut self, ids: &[u32], x: &B, channels: &mut Channels) -> Result<(), Stopped>;
+    fn embed_per_layer(
+        &mut self,
+        ids: &[u32],
+        x: &B,
+        channels: &mut Channels,
+    ) -> Result<(), Stopped>;
 
     /// Runs a layer's token mixer on its projections. `out` must have the right length.
     fn mix(
@@ -65,7 +70,11 @@ pub(super) trait ExtendedLayers<B> {
     ) -> Result<(), Stopped>;
 
     /// Applies the soft cap to logits.
-    fn cap_logits(&mut self, cap: f32, logits: (&mut B, super::layers::Columns)) -> Result<(), Stopped>;
+    fn cap_logits(
+        &mut self,
+        cap: f32,
+        logits: (&mut B, super::layers::Columns),
+    ) -> Result<(), Stopped>;
 }
 
 impl Channels {

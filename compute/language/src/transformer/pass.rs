@@ -163,13 +163,20 @@ impl<L: Layers> Pass<'_, L> {
         let Self { plan, layers, buffers: Activations { residual, channels, .. } } = self;
         layers.embed(micro_batch, residual)?;
         channels.values = Channels::zeros(&plan.channels, micro_batch.rows());
-        plan.per_layer.map_or(Ok(()), |_| layers.extended().embed_per_layer(&micro_batch.ids, residual, channels))
+        plan.per_layer.map_or(Ok(()), |_| {
+            layers.extended().embed_per_layer(&micro_batch.ids, residual, channels)
+        })
     }
 
     /// Computes a sublayer into an entry of `saved`, and advances the residual stream.
-    fn apply_sublayer(&mut self, micro_batch: &MicroBatch, (index, slot): (usize, usize)) -> Result<(), Stopped> {
+    fn apply_sublayer(
+        &mut self,
+        micro_batch: &MicroBatch,
+        (index, slot): (usize, usize),
+    ) -> Result<(), Stopped> {
         self.sublayer_activations(micro_batch, (index, slot), true)?;
-        let Self { plan, layers, buffers: Activations { residual, channels, side, saved, .. } } = self;
+        let Self { plan, layers, buffers: Activations { residual, channels, side, saved, .. } } =
+            self;
         layers.add(side, residual)?;
         let ending = &plan.sublayers[index].ending;
         if ending.is_empty() {
@@ -231,7 +238,12 @@ impl<L: Layers> Pass<'_, L> {
         layers.fit(&mut saved.mixed, rows * output.inputs);
         if let Some(mixer) = &sublayer.mixer {
             let kept = (&mut saved.extended, &mut buffers.channels);
-            layers.extended().mix((mixer, index / 2, micro_batch), &saved.projected, kept, &mut saved.mixed)?;
+            layers.extended().mix(
+                (mixer, index / 2, micro_batch),
+                &saved.projected,
+                kept,
+                &mut saved.mixed,
+            )?;
         } else if sublayer.is_attention {
             layers.attend((index / 2, micro_batch), &mut saved.projected, &mut saved.mixed)?;
         } else {
@@ -321,7 +333,8 @@ impl<L: Layers> Pass<'_, L> {
 
     /// Computes the logits of the rows that have these targets, and returns their columns.
     fn head_logits(&mut self, targets: &[(usize, u32)], pitch: usize) -> Result<Columns, Stopped> {
-        let (cap, Self { plan: Plan { head, .. }, layers, buffers }) = (self.plan.logit_cap(), self);
+        let (cap, Self { plan: Plan { head, .. }, layers, buffers }) =
+            (self.plan.logit_cap(), self);
         let columns = Columns { pitch, range: 0..head.outputs };
         layers.gather(targets, &buffers.final_norm.y, &mut buffers.loss_rows);
         layers.fit(&mut buffers.logits, targets.len() * pitch);
@@ -376,7 +389,11 @@ impl<L: Layers> Pass<'_, L> {
             let (slot, Self { plan, layers, buffers }) = (self.slot(index, true), &mut *self);
             let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[slot]);
             if !sublayer.ending.is_empty() {
-                layers.extended().end_layer_backward((&sublayer.ending, ends), &mut buffers.residual, &mut saved.extended)?;
+                layers.extended().end_layer_backward(
+                    (&sublayer.ending, ends),
+                    &mut buffers.residual,
+                    &mut saved.extended,
+                )?;
             }
             let g = if let Some(norm) = &sublayer.output_norm {
                 layers.copy(&buffers.residual, &mut buffers.side);
@@ -397,7 +414,12 @@ impl<L: Layers> Pass<'_, L> {
             let projected = if let Some(mixer) = &sublayer.mixer {
                 let passed = ([&saved.projected, &saved.mixed], &mut buffers.mixed);
                 let kept = (&saved.extended, &mut buffers.channels);
-                layers.extended().mix_backward((mixer, index / 2, micro_batch), passed, kept, &mut buffers.projected)?;
+                layers.extended().mix_backward(
+                    (mixer, index / 2, micro_batch),
+                    passed,
+                    kept,
+                    &mut buffers.projected,
+                )?;
                 &buffers.projected
             } else if sublayer.is_attention {
                 let inputs = [&saved.projected, &saved.mixed, &buffers.mixed];

@@ -122,7 +122,8 @@ impl Sampler {
                     seed,
                     number,
                     pages,
-                    states: [(); 2].map(|()| free.by_ref().take(self.model.state_pages()).collect()),
+                    states: [(); 2]
+                        .map(|()| free.by_ref().take(self.model.state_pages()).collect()),
                     completion: Completion::default(),
                 });
             }
@@ -139,11 +140,19 @@ impl Sampler {
             if running.is_empty() {
                 return Ok(sequences.into_iter().map(|sequence| sequence.completion).collect());
             }
-            let chunks = running.iter().map(|Sequence { prompt, pages, states, completion, .. }| {
-                let done = completion.ids.len() - 1;
-                let (tokens, position) = (&completion.ids[done..], prompt.len() + done);
-                SequenceChunk { tokens, position, pages, adapter, outputs: 1, state: access(states) }
-            });
+            let chunks =
+                running.iter().map(|Sequence { prompt, pages, states, completion, .. }| {
+                    let done = completion.ids.len() - 1;
+                    let (tokens, position) = (&completion.ids[done..], prompt.len() + done);
+                    SequenceChunk {
+                        tokens,
+                        position,
+                        pages,
+                        adapter,
+                        outputs: 1,
+                        state: access(states),
+                    }
+                });
             self.model.forward(scope, &chunks.collect::<Vec<_>>(), None)?;
             running.iter_mut().for_each(|sequence| sequence.states.reverse());
             let logits = self.model.logits(scope, &Vec::from_iter(0..running.len()))?;
@@ -158,13 +167,22 @@ impl Sampler {
         scope: &mut PoolScope<'_>,
         group: &mut [Sequence<'_>],
     ) -> Result<(), Stopped> {
-        let Some((Sequence { prompt, pages, states, .. }, others)) = group.split_first_mut() else { return Ok(()) };
+        let Some((Sequence { prompt, pages, states, .. }, others)) = group.split_first_mut() else {
+            return Ok(());
+        };
         let adapter = self.adapter.as_ref().map(|(_, id)| *id);
         for (tokens, position) in prompt.chunks(ROWS_MAX).zip((0..).step_by(ROWS_MAX)) {
             let outputs = usize::from(position + tokens.len() == prompt.len());
             self.model.forward(
                 scope,
-                &[SequenceChunk { tokens, position, pages, adapter, outputs, state: access(states) }],
+                &[SequenceChunk {
+                    tokens,
+                    position,
+                    pages,
+                    adapter,
+                    outputs,
+                    state: access(states),
+                }],
                 None,
             )?;
             states.reverse();

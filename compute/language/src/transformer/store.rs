@@ -115,7 +115,14 @@ impl ParameterStore {
         frozen.into_iter().for_each(|(id, stored)| slots[id] = frozen_slot(plan, id, stored));
         let mut trained = Floats::zeros(values.len());
         trained.copy_from_slice(&values);
-        Self { layout: Vec::new(), layout_ids: Vec::new(), trained, slots, frozen: Vec::new(), unused: Vec::new() }
+        Self {
+            layout: Vec::new(),
+            layout_ids: Vec::new(),
+            trained,
+            slots,
+            frozen: Vec::new(),
+            unused: Vec::new(),
+        }
     }
 
     fn assemble(
@@ -282,13 +289,16 @@ impl ParameterStore {
             return Ok(self.to_safetensors(&self.trained));
         }
         let unused = if with_unused { &self.unused[..] } else { &[] };
-        let listed = Vec::from_iter(unused.iter().map(|StoredTensor { name, shape, .. }| TensorInfo {
-            name: name.clone(),
-            shape: shape.clone(),
-            range: 0..shape.iter().product(),
-            initialiser: Initialiser::Loaded,
-        }));
-        let mut file = files::header(&Vec::from_iter(self.frozen.iter().map(|(_, tensor)| tensor).chain(&listed)));
+        let listed =
+            Vec::from_iter(unused.iter().map(|StoredTensor { name, shape, .. }| TensorInfo {
+                name: name.clone(),
+                shape: shape.clone(),
+                range: 0..shape.iter().product(),
+                initialiser: Initialiser::Loaded,
+            }));
+        let mut file = files::header(&Vec::from_iter(
+            self.frozen.iter().map(|(_, tensor)| tensor).chain(&listed),
+        ));
         for &(id, _) in &self.frozen {
             let Slot::Stored(stored) = &self.slots[id] else {
                 files::append(&mut file, self.values(id));

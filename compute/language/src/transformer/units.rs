@@ -84,9 +84,12 @@ impl<'a> PartialModel<'a> {
         let (plan, buffers) = (self.plan, &mut Activations::default());
         let channel = plan.sublayers[index].channel();
         let only = |values: &[f32]| {
-            (0..plan.channels.len()).map(|of| Floats::from(if Some(of) == channel { values } else { &[] })).collect()
+            (0..plan.channels.len())
+                .map(|of| Floats::from(if Some(of) == channel { values } else { &[] }))
+                .collect()
         };
-        buffers.channels = Channels { values: only(x[1]), gradients: only(g.map_or(&[], |g| g[1])) };
+        buffers.channels =
+            Channels { values: only(x[1]), gradients: only(g.map_or(&[], |g| g[1])) };
         let mut pass = Pass { plan, layers: self.layers(scope), buffers };
         pass.set_residual(x[0]);
         let witness = pass.sublayer_forward(&micro_batch, index, true)?;
@@ -95,15 +98,21 @@ impl<'a> PartialModel<'a> {
             pass.sublayer_backward(&micro_batch, index)?;
         }
         let Channels { values, gradients } = &pass.buffers.channels;
-        let carried = channel.map(|channel| if g.is_some() { gradients } else { values }[channel].to_vec());
+        let carried =
+            channel.map(|channel| if g.is_some() { gradients } else { values }[channel].to_vec());
         Ok(([pass.residual()?, carried.unwrap_or_default()], witness))
     }
 
     /// Returns each layer's embeddings of the tokens whose own embeddings are `x`. The model's per-layer table
     /// must have one row for each of those tokens.
-    pub fn embed_per_layer<'s>(&'s mut self, scope: PoolScope<'s>, x: &[f32]) -> Result<Vec<Vec<f32>>, Stopped> {
+    pub fn embed_per_layer<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        x: &[f32],
+    ) -> Result<Vec<Vec<f32>>, Stopped> {
         let (plan, ids) = (self.plan, Vec::from_iter(0..(x.len() / self.plan.width()) as u32));
-        let mut channels = Channels { values: Channels::zeros(&plan.channels, ids.len()), gradients: Vec::new() };
+        let mut channels =
+            Channels { values: Channels::zeros(&plan.channels, ids.len()), gradients: Vec::new() };
         self.layers(scope).embed_per_layer(&ids, &x.into(), &mut channels)?;
         let first = plan.per_layer.map_or(plan.channels.len(), |of| of.first_channel);
         Ok(channels.values[first..].iter().map(|channel| channel.to_vec()).collect())

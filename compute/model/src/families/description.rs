@@ -98,7 +98,9 @@ pub enum BiasRule {
     /// The queries, keys and values always have one.
     QueryKeyValue,
     /// `attention_bias` decides, and has this default.
-    Attention { default: bool },
+    Attention {
+        default: bool,
+    },
     /// `attention_bias` and `mlp_bias` decide.
     AttentionAndMlp,
 }
@@ -109,14 +111,26 @@ pub enum BiasRule {
 pub enum WindowRule {
     None,
     /// Every layer uses it. `may_vary` tells whether `layer_types` can exempt some.
-    All { default: u32, may_vary: bool },
+    All {
+        default: u32,
+        may_vary: bool,
+    },
     /// With `use_sliding_window`, the layers from `max_window_layers` on use it.
-    Later { default: u32, first: u32 },
+    Later {
+        default: u32,
+        first: u32,
+    },
     /// All but the last of every `sliding_window_pattern` layers use it. With `exempts_last`, the
     /// model's last layer never does, whatever `layer_types` says.
-    Pattern { default: u32, period: u32, exempts_last: bool },
+    Pattern {
+        default: u32,
+        period: u32,
+        exempts_last: bool,
+    },
     /// With `use_sliding_window`, every layer uses it.
-    Optional { default: u32 },
+    Optional {
+        default: u32,
+    },
     /// With `use_sliding_window`, the layers without RoPE use it.
     WithoutRope,
 }
@@ -126,7 +140,9 @@ pub enum WindowRule {
 pub enum PartialRope {
     Unsupported,
     /// RoPE treats this fraction of each head as a smaller head.
-    Leading { default: f64 },
+    Leading {
+        default: f64,
+    },
     /// With the `rope_type` `proportional`, the pairs and periods are those of the whole head, but
     /// only this fraction of the pairs is rotated.
     Proportional,
@@ -197,7 +213,9 @@ pub enum GgufExperts {
     Never,
     /// A positive `expert_count` enables them, and they are normalised.
     Optional,
-    Always { normalises: bool },
+    Always {
+        normalises: bool,
+    },
 }
 
 impl ModelFamily {

@@ -1,6 +1,9 @@
 //! Gemma 3, which is multimodal from 4B on.
 
-use super::{BiasRule, BlockFeatures, DEFAULT_ROPE_THETA, DefaultSizes, GgufArchitecture, ModelFamily, WindowRule};
+use super::{
+    BiasRule, BlockFeatures, DEFAULT_ROPE_THETA, DefaultSizes, GgufArchitecture, ModelFamily,
+    WindowRule,
+};
 
 pub(super) const FAMILY: ModelFamily = ModelFamily {
     model_type: "gemma3_text",
@@ -16,7 +19,13 @@ pub(super) const FAMILY: ModelFamily = ModelFamily {
     },
     biases: BiasRule::Attention { default: false },
     windows: WindowRule::Pattern { default: 4096, period: 6, exempts_last: false },
-    sizes: Some(DefaultSizes { vocabulary: 262_208, width: 2304, inner: 9216, layers: 26, heads: 8 }),
+    sizes: Some(DefaultSizes {
+        vocabulary: 262_208,
+        width: 2304,
+        inner: 9216,
+        layers: 26,
+        heads: 8,
+    }),
     positions: 131_072,
     key_heads: Some(4),
     head_width: Some(256),

@@ -1,7 +1,10 @@
 //! Gemma 4. The sizes E2B and E4B have per-layer embeddings and share keys and values between
 //! layers, and 26B-A4B has experts beside its dense networks.
 
-use super::{BiasRule, BlockFeatures, DEFAULT_ROPE_THETA, DefaultSizes, GgufArchitecture, GgufExperts, MixtureDefaults, ModelFamily, PartialRope, WindowRule};
+use super::{
+    BiasRule, BlockFeatures, DEFAULT_ROPE_THETA, DefaultSizes, GgufArchitecture, GgufExperts,
+    MixtureDefaults, ModelFamily, PartialRope, WindowRule,
+};
 use matrixai_protocol::language::MixtureForm;
 
 pub(super) const FAMILY: ModelFamily = ModelFamily {
@@ -20,7 +23,13 @@ pub(super) const FAMILY: ModelFamily = ModelFamily {
     },
     biases: BiasRule::Attention { default: false },
     windows: WindowRule::Pattern { default: 512, period: 6, exempts_last: true },
-    sizes: Some(DefaultSizes { vocabulary: 262_144, width: 2304, inner: 9216, layers: 30, heads: 8 }),
+    sizes: Some(DefaultSizes {
+        vocabulary: 262_144,
+        width: 2304,
+        inner: 9216,
+        layers: 30,
+        heads: 8,
+    }),
     positions: 131_072,
     key_heads: Some(4),
     head_width: Some(256),

@@ -1,6 +1,9 @@
 //! gpt-oss, which has attention sinks and experts with a clamped gate.
 
-use super::{BiasRule, BlockFeatures, DefaultSizes, GgufArchitecture, GgufExperts, MixtureDefaults, ModelFamily, WindowRule};
+use super::{
+    BiasRule, BlockFeatures, DefaultSizes, GgufArchitecture, GgufExperts, MixtureDefaults,
+    ModelFamily, WindowRule,
+};
 use matrixai_protocol::language::{E12, ExpertStorage, MixtureForm};
 
 pub(super) const FAMILY: ModelFamily = ModelFamily {
@@ -9,7 +12,13 @@ pub(super) const FAMILY: ModelFamily = ModelFamily {
     block: BlockFeatures { attention_sinks: true, ..BlockFeatures::PLAIN },
     biases: BiasRule::Attention { default: true },
     windows: WindowRule::Pattern { default: 128, period: 2, exempts_last: false },
-    sizes: Some(DefaultSizes { vocabulary: 201_088, width: 2880, inner: 2880, layers: 36, heads: 64 }),
+    sizes: Some(DefaultSizes {
+        vocabulary: 201_088,
+        width: 2880,
+        inner: 2880,
+        layers: 36,
+        heads: 64,
+    }),
     positions: 131_072,
     key_heads: Some(8),
     head_width: Some(64),

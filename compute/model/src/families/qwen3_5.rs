@@ -1,7 +1,10 @@
 //! The dense models of Qwen3.5 and its successors, in which three layers in four are Gated
 //! DeltaNets.
 
-use super::{BiasRule, BlockFeatures, DefaultSizes, GgufArchitecture, LinearAttention, ModelFamily, PartialRope};
+use super::{
+    BiasRule, BlockFeatures, DefaultSizes, GgufArchitecture, LinearAttention, ModelFamily,
+    PartialRope,
+};
 use matrixai_protocol::language::DeltaNet;
 
 pub(super) const GGUF: GgufArchitecture = GgufArchitecture {
@@ -24,7 +27,13 @@ pub(super) const FAMILY: ModelFamily = ModelFamily {
         ..BlockFeatures::PLAIN
     },
     biases: BiasRule::Attention { default: false },
-    sizes: Some(DefaultSizes { vocabulary: 248_320, width: 4096, inner: 12_288, layers: 32, heads: 16 }),
+    sizes: Some(DefaultSizes {
+        vocabulary: 248_320,
+        width: 4096,
+        inner: 12_288,
+        layers: 32,
+        heads: 16,
+    }),
     positions: 32_768,
     key_heads: Some(4),
     head_width: Some(256),

@@ -7,7 +7,13 @@ pub(super) const FAMILY: ModelFamily = ModelFamily {
     model_type: "qwen3_5_moe_text",
     multimodal_type: Some("qwen3_5_moe"),
     class: "Qwen3_5MoeForCausalLM",
-    sizes: Some(DefaultSizes { vocabulary: 248_320, width: 2048, inner: 512, layers: 40, heads: 16 }),
+    sizes: Some(DefaultSizes {
+        vocabulary: 248_320,
+        width: 2048,
+        inner: 512,
+        layers: 40,
+        heads: 16,
+    }),
     key_heads: Some(2),
     mixture: Some(MixtureDefaults {
         count: 256,

@@ -1,6 +1,9 @@
 //! The mixtures of experts of Qwen3 and Qwen3-Coder.
 
-use super::{BiasRule, BlockFeatures, GgufArchitecture, GgufExperts, MixtureDefaults, ModelFamily, WindowRule};
+use super::{
+    BiasRule, BlockFeatures, GgufArchitecture, GgufExperts, MixtureDefaults, ModelFamily,
+    WindowRule,
+};
 
 pub(super) const FAMILY: ModelFamily = ModelFamily {
     model_type: "qwen3_moe",

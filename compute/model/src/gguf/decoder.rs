@@ -22,7 +22,8 @@ pub(super) const QUERY_BETA: &str = "attention.temperature_scale";
 pub(super) const SHARED_LAYERS: &str = "attention.shared_kv_layers";
 pub(super) const PER_LAYER_WIDTH: &str = "embedding_length_per_layer_input";
 /// The hyperparameters of unsupported variants, which must be 0 if they are present.
-const MUST_BE_ZERO: [&str; 3] = ["expert_shared_count", "attn_logit_softcapping", "attention.scale"];
+const MUST_BE_ZERO: [&str; 3] =
+    ["expert_shared_count", "attn_logit_softcapping", "attention.scale"];
 /// The key of files whose matrices expect a Hadamard transform of their inputs.
 const HADAMARD: &str = "prism.hadamard.version";
 

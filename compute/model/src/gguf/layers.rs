@@ -69,7 +69,8 @@ fn attention_layers(
     let window = contents.integer("attention.sliding_window")?.unwrap_or(0);
     let WindowRule::Pattern { period, .. } = family.windows else {
         let applies = contents.architecture.gguf.windows_all_layers && window < decoder.positions;
-        let attention = AttentionKind { window: if applies { window } else { 0 }, ..global.clone() };
+        let attention =
+            AttentionKind { window: if applies { window } else { 0 }, ..global.clone() };
         let layer = LayerMixing { attention, mixer: Mixer::Attention(usual), is_sliding: applies };
         return Ok(vec![layer; decoder.layers as usize]);
     };

@@ -80,7 +80,8 @@ fn with_integers(
     architecture: FileArchitecture,
     integers: &[(&str, u32)],
 ) -> GgufWriter {
-    (integers.iter()).fold(writer, |writer, (name, value)| writer.integer(&architecture.key(name), *value))
+    (integers.iter())
+        .fold(writer, |writer, (name, value)| writer.integer(&architecture.key(name), *value))
 }
 
 fn with_extensions(

@@ -77,7 +77,8 @@ pub(super) fn scaled_kind(
         }
     }
     if factors.iter().any(|factor| *factor != 1.0) {
-        let is_proportional = contents.architecture.family.partial_rope == PartialRope::Proportional;
+        let is_proportional =
+            contents.architecture.family.partial_rope == PartialRope::Proportional;
         let convert = |factor: f64| match to_e12(factor) {
             0 => Err(refusal(format!("a RoPE factor is {factor}, but must be positive"))),
             _ if is_proportional && factor >= UNROTATED_FACTOR => Ok(0),

@@ -2,8 +2,8 @@
 
 use super::{
     Adapter, DeltaTensors, DenseBranch, EmbeddingGate, ExtendedAttention, ExtendedMixer, HeadOrder,
-    Initialiser, LayerEnding, Linear, Mixture, Norm, PerLayerEmbedding, SharedKeys, Sublayer, TensorId,
-    TensorInfo, fraction,
+    Initialiser, LayerEnding, Linear, Mixture, Norm, PerLayerEmbedding, SharedKeys, Sublayer,
+    TensorId, TensorInfo, fraction,
 };
 use matrixai_protocol::language::{
     AttentionHeads, Decoder, DeltaNet, ExpertStorage, Family, Lora, Mixer, MixtureForm, Projection,
@@ -41,7 +41,8 @@ impl PlanBuilder<'_> {
     }
 
     pub(super) fn norm(&mut self, name: &str, width: u32) -> Norm {
-        let mut norm = self.rms_norm(&format!("{name}.weight"), width, self.decoder.features.norm_offset);
+        let mut norm =
+            self.rms_norm(&format!("{name}.weight"), width, self.decoder.features.norm_offset);
         if self.decoder.family == Family::Gpt2 {
             norm.bias = Some(self.vector(&format!("{name}.bias"), width, 0.0));
         }
@@ -50,7 +51,12 @@ impl PlanBuilder<'_> {
 
     fn rms_norm(&mut self, tensor: &str, width: u32, has_offset: bool) -> Norm {
         let weight = self.vector(tensor, width, if has_offset { 0.0 } else { 1.0 });
-        Norm { weight, bias: None, epsilon: fraction(self.decoder.norm_epsilon_e12) as f32, has_offset }
+        Norm {
+            weight,
+            bias: None,
+            epsilon: fraction(self.decoder.norm_epsilon_e12) as f32,
+            has_offset,
+        }
     }
 
     /// Adds a linear layer of outputs × inputs that has neither a bias nor an adapter.
@@ -60,7 +66,11 @@ impl PlanBuilder<'_> {
     }
 
     /// Adds the sublayer of a layer that mixes tokens, or else its feed-forward network.
-    pub(super) fn sublayer(&mut self, (block, layer): (&str, usize), is_attention: bool) -> Sublayer {
+    pub(super) fn sublayer(
+        &mut self,
+        (block, layer): (&str, usize),
+        is_attention: bool,
+    ) -> Sublayer {
         let Decoder { width, family, ref features, .. } = *self.decoder;
         // With output norms, `post_attention_layernorm` names the norm of the attention's output.
         let (norm, output_norm) = match (family, is_attention, features.output_norms) {
@@ -83,15 +93,21 @@ impl PlanBuilder<'_> {
             let shape = self.decoder.layer_shape(layer);
             let mut own = shape.projections;
             own.retain(|(projection, _)| projection.is_feed_forward() != is_attention);
-            let (output, inputs) = own.split_last().expect("every sublayer has an output projection");
-            input_projections = inputs.iter().map(|of| self.linear(block, *of, MEAN_SQUARE)).collect();
+            let (output, inputs) =
+                own.split_last().expect("every sublayer has an output projection");
+            input_projections =
+                inputs.iter().map(|of| self.linear(block, *of, MEAN_SQUARE)).collect();
             match shape.mixer {
                 _ if !is_attention => {}
-                Mixer::DeltaNet(net) => mixer = Some(ExtendedMixer::DeltaNet(self.delta_net(block, net))),
+                Mixer::DeltaNet(net) => {
+                    mixer = Some(ExtendedMixer::DeltaNet(self.delta_net(block, net)))
+                }
                 Mixer::Attention(shape) => {
                     let attention = self.attention((block, layer), shape);
                     match attention.norms {
-                        _ if self.decoder.has_extended_layers() => mixer = Some(ExtendedMixer::Attention(attention)),
+                        _ if self.decoder.has_extended_layers() => {
+                            mixer = Some(ExtendedMixer::Attention(attention))
+                        }
                         [Some(query), Some(key)] => head_norms = Some([query, key]),
                         _ => {}
                     }
@@ -99,14 +115,17 @@ impl PlanBuilder<'_> {
             }
             // With this scaling, all sublayers together add as much variance to the residual stream
             // as one would.
-            output_projection = self.linear(block, *output, MEAN_SQUARE / (2 * self.decoder.layers) as f32);
+            output_projection =
+                self.linear(block, *output, MEAN_SQUARE / (2 * self.decoder.layers) as f32);
         }
         Sublayer {
             norm,
             input_projections,
             head_norms,
             output_projection,
-            output_norm: features.output_norms.then(|| self.norm(&format!("{block}.{output_norm}"), width)),
+            output_norm: features
+                .output_norms
+                .then(|| self.norm(&format!("{block}.{output_norm}"), width)),
             is_attention,
             mixture,
             mixer,
@@ -114,13 +133,20 @@ impl PlanBuilder<'_> {
         }
     }
 
-    fn attention(&mut self, (block, layer): (&str, usize), shape: AttentionHeads) -> ExtendedAttention {
+    fn attention(
+        &mut self,
+        (block, layer): (&str, usize),
+        shape: AttentionHeads,
+    ) -> ExtendedAttention {
         let (decoder, extensions) = (self.decoder, &self.decoder.features.extensions);
         let (source, widths) = (decoder.key_source(layer), decoder.head_norm_widths_of(layer));
         let channel = self.key_sources.iter().position(|of| *of == source.unwrap_or(layer));
-        let norms = [(0, "q_norm", true), (1, "k_norm", source.is_none())].map(|(index, name, exists)| {
-            widths.filter(|_| exists).map(|widths| self.norm(&format!("{block}.self_attn.{name}"), widths[index]))
-        });
+        let norms =
+            [(0, "q_norm", true), (1, "k_norm", source.is_none())].map(|(index, name, exists)| {
+                widths
+                    .filter(|_| exists)
+                    .map(|widths| self.norm(&format!("{block}.self_attn.{name}"), widths[index]))
+            });
         let normalises_values = extensions.value_norm && source.is_none();
         ExtendedAttention {
             heads: decoder.heads as usize,
@@ -130,7 +156,11 @@ impl PlanBuilder<'_> {
             sinks: (extensions.attention_sinks)
                 .then(|| self.vector(&format!("{block}.self_attn.sinks"), decoder.heads, 0.0)),
             has_gate: extensions.attention_gate,
-            shared: channel.map(if source.is_some() { SharedKeys::Reads } else { SharedKeys::Writes }),
+            shared: channel.map(if source.is_some() {
+                SharedKeys::Reads
+            } else {
+                SharedKeys::Writes
+            }),
         }
     }
 
@@ -139,7 +169,11 @@ impl PlanBuilder<'_> {
         let (shape, bound) = ([net.channels() as usize, 1, net.taps as usize], 0.5);
         DeltaTensors {
             net,
-            convolution: self.tensor(&name("conv1d.weight"), &shape, Initialiser::Uniform { bound }),
+            convolution: self.tensor(
+                &name("conv1d.weight"),
+                &shape,
+                Initialiser::Uniform { bound },
+            ),
             rates: self.vector(&name("A_log"), net.value_heads, -1.0),
             biases: self.vector(&name("dt_bias"), net.value_heads, 0.0),
             norm: self.rms_norm(&name("norm.weight"), net.value_width, false),
@@ -151,11 +185,16 @@ impl PlanBuilder<'_> {
         let embedded = extensions.per_layer_width;
         let embedding = (embedded > 0).then(|| EmbeddingGate {
             gate: self.plain_linear(&format!("{block}.per_layer_input_gate"), width, embedded),
-            projection: self.plain_linear(&format!("{block}.per_layer_projection"), embedded, width),
+            projection: self.plain_linear(
+                &format!("{block}.per_layer_projection"),
+                embedded,
+                width,
+            ),
             norm: self.norm(&format!("{block}.post_per_layer_input_norm"), width),
             channel: self.key_sources.len() + layer,
         });
-        let scalar = extensions.layer_scalars.then(|| self.vector(&format!("{block}.layer_scalar"), 1, 1.0));
+        let scalar =
+            extensions.layer_scalars.then(|| self.vector(&format!("{block}.layer_scalar"), 1, 1.0));
         LayerEnding { embedding, scalar }
     }
 
@@ -165,7 +204,11 @@ impl PlanBuilder<'_> {
         let shape = [vocabulary as usize, (layers * embedded) as usize];
         (embedded > 0).then(|| PerLayerEmbedding {
             table: self.matrix(&format!("{model}.embed_tokens_per_layer.weight"), &shape),
-            projection: self.plain_linear(&format!("{model}.per_layer_model_projection"), width, layers * embedded),
+            projection: self.plain_linear(
+                &format!("{model}.per_layer_model_projection"),
+                width,
+                layers * embedded,
+            ),
             norm: self.norm(&format!("{model}.per_layer_projection_norm"), embedded),
             first_channel: self.key_sources.len(),
         })
@@ -185,25 +228,40 @@ impl PlanBuilder<'_> {
             router_bias: None,
             router_norm: None,
             share_factors: None,
-            experts: (0..count).map(|index| self.expert(&name(&format!("mlp.experts.{index}")))).collect(),
+            experts: (0..count)
+                .map(|index| self.expert(&name(&format!("mlp.experts.{index}"))))
+                .collect(),
             dense: None,
         };
         let (inner, first) = (self.decoder.inner as usize, &mixture.experts[0]);
         let of_expert = |at: usize| Linear::plain(first[at], width as usize, inner);
-        let mut linears = [of_expert(0), of_expert(1), Linear::plain(first[2], inner, width as usize)];
+        let mut linears =
+            [of_expert(0), of_expert(1), Linear::plain(first[2], inner, width as usize)];
         match form {
             MixtureForm::Plain => {}
-            MixtureForm::Clamped { .. } => mixture.router_bias = Some(self.vector(&name("mlp.router.bias"), count, 0.0)),
+            MixtureForm::Clamped { .. } => {
+                mixture.router_bias = Some(self.vector(&name("mlp.router.bias"), count, 0.0))
+            }
             MixtureForm::SharedExpert { inner } => {
                 linears = self.network(&name("mlp.shared_expert"), inner);
-                mixture.dense = Some(DenseBranch::Gated(self.plain_linear(&name("mlp.shared_expert_gate"), width, 1)));
+                mixture.dense = Some(DenseBranch::Gated(self.plain_linear(
+                    &name("mlp.shared_expert_gate"),
+                    width,
+                    1,
+                )));
             }
             MixtureForm::BesideDense { inner } => {
                 linears = self.network(&name("mlp"), inner);
                 mixture.router_norm = Some(self.rms_norm(&name("router.scale"), width, false));
-                mixture.share_factors = Some(self.vector(&name("router.per_expert_scale"), count, 1.0));
-                let norms = ["pre_feedforward_layernorm", "post_feedforward_layernorm_1", "post_feedforward_layernorm_2"];
-                mixture.dense = Some(DenseBranch::Normalised(norms.map(|norm| self.norm(&name(norm), width))));
+                mixture.share_factors =
+                    Some(self.vector(&name("router.per_expert_scale"), count, 1.0));
+                let norms = [
+                    "pre_feedforward_layernorm",
+                    "post_feedforward_layernorm_1",
+                    "post_feedforward_layernorm_2",
+                ];
+                mixture.dense =
+                    Some(DenseBranch::Normalised(norms.map(|norm| self.norm(&name(norm), width))));
             }
         }
         (mixture, linears)
@@ -212,8 +270,11 @@ impl PlanBuilder<'_> {
     /// Adds the gate, up and down projections of a feed-forward network.
     fn network(&mut self, prefix: &str, inner: u32) -> [Linear; 3] {
         let width = self.decoder.width;
-        [("gate", width, inner), ("up", width, inner), ("down", inner, width)]
-            .map(|(name, inputs, outputs)| self.plain_linear(&format!("{prefix}.{name}_proj"), inputs, outputs))
+        [("gate", width, inner), ("up", width, inner), ("down", inner, width)].map(
+            |(name, inputs, outputs)| {
+                self.plain_linear(&format!("{prefix}.{name}_proj"), inputs, outputs)
+            },
+        )
     }
 
     /// Adds an expert's tensors, in the order that [`crate::experts::ExpertWeights::assemble`] expects.
@@ -224,28 +285,52 @@ impl PlanBuilder<'_> {
         };
         if storage == ExpertStorage::Separate {
             let matrices = self.network(prefix, inner).map(|linear| linear.weight);
-            let biases = [("gate", inner), ("up", inner), ("down", width)]
-                .map(|(name, outputs)| self.vector(&format!("{prefix}.{name}_proj.bias"), outputs, 0.0));
+            let biases =
+                [("gate", inner), ("up", inner), ("down", width)].map(|(name, outputs)| {
+                    self.vector(&format!("{prefix}.{name}_proj.bias"), outputs, 0.0)
+                });
             return [matrices, biases].concat();
         }
-        let (layers, mut ids) = ([("gate_up_proj", width, 2 * inner), ("down_proj", inner, width)], Vec::new());
-        for (name, inputs, outputs) in layers.map(|(name, inputs, outputs)| (name, inputs as usize, outputs as usize)) {
+        let (layers, mut ids) =
+            ([("gate_up_proj", width, 2 * inner), ("down_proj", inner, width)], Vec::new());
+        for (name, inputs, outputs) in
+            layers.map(|(name, inputs, outputs)| (name, inputs as usize, outputs as usize))
+        {
             if storage == ExpertStorage::Mxfp4 {
                 ids.push(self.matrix(&format!("{prefix}.{name}_blocks"), &[outputs, inputs / 2]));
-                ids.push(self.matrix(&format!("{prefix}.{name}_scales"), &[outputs, inputs / MXFP4_GROUP]));
+                ids.push(
+                    self.matrix(
+                        &format!("{prefix}.{name}_scales"),
+                        &[outputs, inputs / MXFP4_GROUP],
+                    ),
+                );
             } else {
                 ids.push(self.matrix(&format!("{prefix}.{name}.weight"), &[inputs, outputs]));
             }
         }
-        ids.extend(layers.map(|(name, _, outputs)| self.vector(&format!("{prefix}.{name}_bias"), outputs, 0.0)));
+        ids.extend(
+            layers.map(|(name, _, outputs)| {
+                self.vector(&format!("{prefix}.{name}_bias"), outputs, 0.0)
+            }),
+        );
         ids
     }
 
-    fn linear(&mut self, block: &str, (projection, dims): (Projection, (u32, u32)), mean_square: f32) -> Linear {
+    fn linear(
+        &mut self,
+        block: &str,
+        (projection, dims): (Projection, (u32, u32)),
+        mean_square: f32,
+    ) -> Linear {
         let (inputs, outputs) = (dims.0 as usize, dims.1 as usize);
-        let (name, is_input_major) = (self.projection_name(projection), self.decoder.family == Family::Gpt2);
+        let (name, is_input_major) =
+            (self.projection_name(projection), self.decoder.family == Family::Gpt2);
         let shape = if is_input_major { [inputs, outputs] } else { [outputs, inputs] };
-        let weight = self.tensor(&format!("{block}.{name}.weight"), &shape, Initialiser::with_mean_square(mean_square));
+        let weight = self.tensor(
+            &format!("{block}.{name}.weight"),
+            &shape,
+            Initialiser::with_mean_square(mean_square),
+        );
         let bias = (self.decoder.biased.contains(&projection))
             .then(|| self.vector(&format!("{block}.{name}.bias"), dims.1, 0.0));
         Linear { weight, bias, adapter: None, inputs, outputs, is_input_major }
@@ -274,23 +359,52 @@ impl PlanBuilder<'_> {
         }
     }
 
-    pub(super) fn adapter(&mut self, linear: &Linear, (projection, mixer): (Projection, Mixer), lora: &Lora) -> Adapter {
-        let layer = format!("base_model.model.{}", self.tensors[linear.weight].name.trim_end_matches(".weight"));
+    pub(super) fn adapter(
+        &mut self,
+        linear: &Linear,
+        (projection, mixer): (Projection, Mixer),
+        lora: &Lora,
+    ) -> Adapter {
+        let layer = format!(
+            "base_model.model.{}",
+            self.tensors[linear.weight].name.trim_end_matches(".weight")
+        );
         let (rank, bound) = (lora.rank as usize, 1.0 / (linear.inputs as f32).sqrt());
-        let a = self.tensor(&format!("{layer}.lora_A.weight"), &[rank, linear.inputs], Initialiser::Uniform { bound });
-        let b = self.tensor(&format!("{layer}.lora_B.weight"), &[linear.outputs, rank], Initialiser::Constant(0.0));
+        let a = self.tensor(
+            &format!("{layer}.lora_A.weight"),
+            &[rank, linear.inputs],
+            Initialiser::Uniform { bound },
+        );
+        let b = self.tensor(
+            &format!("{layer}.lora_B.weight"),
+            &[linear.outputs, rank],
+            Initialiser::Constant(0.0),
+        );
         let order = match mixer {
             Mixer::DeltaNet(net) if net.is_converted && !projection.is_feed_forward() => {
-                let is_scalar = matches!(projection, Projection::DeltaBeta | Projection::DeltaDecay);
+                let is_scalar =
+                    matches!(projection, Projection::DeltaBeta | Projection::DeltaDecay);
                 let width = if is_scalar { 1 } else { net.value_width as usize };
                 let (tensor, side, stride) = match projection {
                     Projection::DeltaOutput => (a, linear.inputs, 1),
                     _ => (b, linear.outputs, rank),
                 };
-                Some(HeadOrder { net, first: side - net.value_heads as usize * width, width, tensor, stride })
+                Some(HeadOrder {
+                    net,
+                    first: side - net.value_heads as usize * width,
+                    width,
+                    tensor,
+                    stride,
+                })
             }
             Mixer::DeltaNet(_) | Mixer::Attention(_) => None,
         };
-        Adapter { a, b, rank, scale: (fraction(lora.alpha_e12) / f64::from(lora.rank)) as f32, order }
+        Adapter {
+            a,
+            b,
+            rank,
+            scale: (fraction(lora.alpha_e12) / f64::from(lora.rank)) as f32,
+            order,
+        }
     }
 }

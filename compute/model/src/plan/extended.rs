@@ -89,7 +89,9 @@ pub struct HeadOrder {
 impl ExtendedMixer {
     pub(super) fn tensors(&self) -> Vec<TensorId> {
         match self {
-            Self::Attention(of) => of.norms.iter().flatten().map(|norm| norm.weight).chain(of.sinks).collect(),
+            Self::Attention(of) => {
+                of.norms.iter().flatten().map(|norm| norm.weight).chain(of.sinks).collect()
+            }
             Self::DeltaNet(of) => vec![of.convolution, of.rates, of.biases, of.norm.weight],
         }
     }
@@ -120,8 +122,12 @@ impl ExtendedAttention {
     pub fn sources(&self) -> impl Iterator<Item = (Range<usize>, usize)> {
         let ([queries, keys, values], width) = (self.columns(), self.shape.head_width as usize);
         let spread = 1 + usize::from(self.has_gate);
-        let (first_key, skipped) = (spread * queries.end, usize::from(!self.shape.values_from_keys) * keys.len());
-        let own = self.read_channel().is_none().then_some([(keys, first_key), (values, first_key + skipped)]);
+        let (first_key, skipped) =
+            (spread * queries.end, usize::from(!self.shape.values_from_keys) * keys.len());
+        let own = self
+            .read_channel()
+            .is_none()
+            .then_some([(keys, first_key), (values, first_key + skipped)]);
         let heads = queries.step_by(width).map(move |first| (first..first + width, spread * first));
         heads.chain(own.into_iter().flatten())
     }
@@ -146,13 +152,24 @@ impl DeltaTensors {
     /// Returns the parameters of each value head, given the values of each tensor.
     pub fn heads<V: AsRef<[f32]>>(&self, values_of: impl Fn(TensorId) -> V) -> Vec<DeltaHead> {
         let net = self.net;
-        let [key_heads, value_heads, key_width, value_width, taps, channels, values] =
-            [net.key_heads, net.value_heads, net.key_width, net.value_width, net.taps, net.channels(), net.values()]
-                .map(|number| number as usize);
+        let [key_heads, value_heads, key_width, value_width, taps, channels, values] = [
+            net.key_heads,
+            net.value_heads,
+            net.key_width,
+            net.value_width,
+            net.taps,
+            net.channels(),
+            net.values(),
+        ]
+        .map(|number| number as usize);
         let all = [self.convolution, self.rates, self.biases, self.norm.weight].map(values_of);
         let [convolution, rates, biases, norm] = all.each_ref().map(AsRef::as_ref);
         let head = |index: usize| {
-            let key_head = if net.is_converted { index % key_heads } else { index / (value_heads / key_heads) };
+            let key_head = if net.is_converted {
+                index % key_heads
+            } else {
+                index / (value_heads / key_heads)
+            };
             let columns = DeltaColumns {
                 query: key_head * key_width,
                 key: (key_heads + key_head) * key_width,
@@ -161,12 +178,18 @@ impl DeltaTensors {
                 beta: channels + values + index,
                 decay: channels + values + value_heads + index,
             };
-            let parts = [(columns.query, key_width), (columns.key, key_width), (columns.value, value_width)];
+            let parts = [
+                (columns.query, key_width),
+                (columns.key, key_width),
+                (columns.value, value_width),
+            ];
             let own = move || parts.into_iter().flat_map(|(first, width)| first..first + width);
             DeltaHead {
                 columns,
                 key_width,
-                taps: (0..taps).flat_map(|tap| own().map(move |channel| convolution[channel * taps + tap])).collect(),
+                taps: (0..taps)
+                    .flat_map(|tap| own().map(move |channel| convolution[channel * taps + tap]))
+                    .collect(),
                 rate: if net.is_converted { rates[index] } else { -libm::expf(rates[index]) },
                 bias: biases[index],
                 norm: norm.to_vec(),
@@ -197,7 +220,13 @@ impl PerLayerEmbedding {
 
     /// Turns a token's projection into the embeddings of all layers, given its row of the table and the
     /// norm's factors. The row is overwritten.
-    pub fn combine(&self, simd: InstructionSet, projected: &mut [f32], row: &mut [f32], factors: &[f32]) {
+    pub fn combine(
+        &self,
+        simd: InstructionSet,
+        projected: &mut [f32],
+        row: &mut [f32],
+        factors: &[f32],
+    ) {
         let width = factors.len();
         simd.scale(projected, 1.0 / (self.projection.inputs as f32).sqrt());
         simd.scale(row, (width as f32).sqrt());
@@ -218,8 +247,10 @@ impl HeadOrder {
         let (heads, keys) = (self.net.value_heads as usize, self.net.key_heads as usize);
         let (first, length) = (self.first * self.stride, self.width * self.stride);
         (0..values).step_by(first + heads * length).flat_map(move |row| {
-            let block = move |head: usize| row + first + head * length..row + first + (head + 1) * length;
-            (0..heads).map(move |head| [head, head % keys * (heads / keys) + head / keys].map(block))
+            let block =
+                move |head: usize| row + first + head * length..row + first + (head + 1) * length;
+            (0..heads)
+                .map(move |head| [head, head % keys * (heads / keys) + head / keys].map(block))
         })
     }
 
@@ -242,7 +273,9 @@ impl Plan {
     /// Returns the widths of the parts of the rows that pass between stages.
     #[must_use]
     pub fn stream(&self) -> StreamLayout {
-        StreamLayout { widths: [self.width()].into_iter().chain(self.channels.iter().copied()).collect() }
+        StreamLayout {
+            widths: [self.width()].into_iter().chain(self.channels.iter().copied()).collect(),
+        }
     }
 }
 

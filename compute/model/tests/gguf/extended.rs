@@ -158,7 +158,8 @@ fn blocks_for_multi_token_prediction_are_left_out() {
         .flags("qwen35.attention.recurrent_layers", &[true, false, false])
         .tensor("blk.2.nextn.enorm.weight", &[1], WeightFormat::F32, &[0; 4])
         .tensor("blk.2.attn_norm.weight", &[1], WeightFormat::F32, &[0; 4]);
-    let [with, without] = [predicting, model("qwen35")].map(|of| load(&of.finish().into()).unwrap());
+    let [with, without] =
+        [predicting, model("qwen35")].map(|of| load(&of.finish().into()).unwrap());
     assert_eq!(with, without);
 }
 

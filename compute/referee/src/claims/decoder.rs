@@ -84,7 +84,9 @@ impl<'a> Decoder<'a> {
     /// Returns the name and the groups of bands of a sublayer, each of which is one unit.
     pub(super) fn parts_of(&self, index: usize, bands: usize) -> Vec<(String, Range<usize>)> {
         let name = |part: &Range<usize>| match self.plan.sublayers[index].is_attention {
-            true if self.is_recurrent(index) => format!("the Gated DeltaNet of layer {}", index / 2),
+            true if self.is_recurrent(index) => {
+                format!("the Gated DeltaNet of layer {}", index / 2)
+            }
             true => format!("the attention of layer {}", index / 2),
             false => format!(
                 "the feed-forward network of layer {} from token {}",
@@ -104,8 +106,13 @@ impl<'a> Decoder<'a> {
     pub(super) fn ops(&self, index: usize, x: &[Value]) -> u64 {
         let rows = (x.iter().map(Value::len).sum::<usize>() / 4 / self.plan.width()) as u64;
         let (sublayer, layer) = (&self.plan.sublayers[index], index / 2);
-        let weights: usize = sublayer.unrouted_tensors().map(|id| self.plan.tensors[id].range.len()).sum();
-        let mixing = if sublayer.is_attention { self.plan.decoder.mixer_ops(layer..layer + 1, rows) } else { 0 };
+        let weights: usize =
+            sublayer.unrouted_tensors().map(|id| self.plan.tensors[id].range.len()).sum();
+        let mixing = if sublayer.is_attention {
+            self.plan.decoder.mixer_ops(layer..layer + 1, rows)
+        } else {
+            0
+        };
         rows.saturating_mul(2 * weights as u64 + mixing)
     }
 
@@ -160,7 +167,11 @@ impl<'a> Decoder<'a> {
 
     /// Returns the embeddings of a sequence, which are the same in training and in inference.
     pub(super) fn embed(&self, t: &mut Tracer<'_>, ids: &[u32]) -> Computed<Bands> {
-        let (plan, simd, by_tile) = (self.plan, InstructionSet::fastest(), Self::by_tile(ids, tile_rows(self.plan, self.limits)));
+        let (plan, simd, by_tile) = (
+            self.plan,
+            InstructionSet::fastest(),
+            Self::by_tile(ids, tile_rows(self.plan, self.limits)),
+        );
         let (width, rows, mut found) = (plan.width(), tile_rows(plan, self.limits), Vec::new());
         for (tile, positions) in &by_tile {
             let name = format_args!("the lookup of embeddings in tile {tile}");
@@ -205,17 +216,31 @@ impl<'a> Decoder<'a> {
         layers: &Range<usize>,
         x: Stream,
     ) -> Computed<Forward> {
-        let mut pass = Forward { streams: vec![x.residual.clone()], output: x, witness: Vec::new() };
+        let mut pass =
+            Forward { streams: vec![x.residual.clone()], output: x, witness: Vec::new() };
         for index in 2 * layers.start..2 * layers.end {
-            let (tiles, channel) = (whole(tensors::of_sublayer(self.plan, index)), self.plan.sublayers[index].channel());
+            let (tiles, channel) = (
+                whole(tensors::of_sublayer(self.plan, index)),
+                self.plan.sublayers[index].channel(),
+            );
             for (name, part) in self.parts_of(index, pass.output.residual.len()) {
-                let (model, x) = ((&tiles[..], &mut Gradients::new()), pass.output.part(&part, channel)?);
+                let (model, x) =
+                    ((&tiles[..], &mut Gradients::new()), pass.output.part(&part, channel)?);
                 let inputs = (&x[..], self.ops(index, &x[..part.len()]));
-                let mut y = self.unit(t, format_args!("{name}"), model, inputs, &|host, model, bytes| {
-                    let [x, carried] = Self::joined(bytes, part.len());
-                    let ([y, carried], sums) = model.sublayer(host.scope(), self.sublayer(index), ([&x, &carried], None))?;
-                    Ok([self.banded(index, [&y, &carried], Arithmetic::Training), vec![encoded(&sums, u64::to_le_bytes)]].concat())
-                })?;
+                let mut y =
+                    self.unit(t, format_args!("{name}"), model, inputs, &|host, model, bytes| {
+                        let [x, carried] = Self::joined(bytes, part.len());
+                        let ([y, carried], sums) = model.sublayer(
+                            host.scope(),
+                            self.sublayer(index),
+                            ([&x, &carried], None),
+                        )?;
+                        Ok([
+                            self.banded(index, [&y, &carried], Arithmetic::Training),
+                            vec![encoded(&sums, u64::to_le_bytes)],
+                        ]
+                        .concat())
+                    })?;
                 pass.witness.extend(y.pop());
                 pass.output.replace(&part, channel, &y)?;
             }
@@ -234,19 +259,26 @@ impl<'a> Decoder<'a> {
     ) -> Computed<Stream> {
         let mut x = pass.output.clone();
         for (index, residual) in (2 * layers.start..2 * layers.end).zip(&pass.streams).rev() {
-            let (tiles, channel) = (whole(tensors::of_sublayer(self.plan, index)), self.plan.sublayers[index].channel());
+            let (tiles, channel) = (
+                whole(tensors::of_sublayer(self.plan, index)),
+                self.plan.sublayers[index].channel(),
+            );
             x.residual.clone_from(residual);
             for (name, part) in self.parts_of(index, residual.len()) {
                 let inputs = [x.part(&part, channel)?, g.part(&part, channel)?].concat();
-                let inputs = (&inputs[..], self.ops(index, &residual[part.clone()]).saturating_mul(3));
+                let inputs =
+                    (&inputs[..], self.ops(index, &residual[part.clone()]).saturating_mul(3));
                 let name = format_args!("the backward pass of {name}");
-                let dx = self.unit(t, name, (&tiles, gradients), inputs, &|host, model, bytes| {
-                    let (x, g) = bytes.split_at(bytes.len() / 2);
-                    let ([x, carried], [g, of_carried]) = (Self::joined(x, part.len()), Self::joined(g, part.len()));
-                    let inputs = ([&x[..], &carried], Some([&g[..], &of_carried]));
-                    let ([dx, of_carried], _) = model.sublayer(host.scope(), self.sublayer(index), inputs)?;
-                    Ok(self.banded(index, [&dx, &of_carried], Arithmetic::Training))
-                })?;
+                let dx =
+                    self.unit(t, name, (&tiles, gradients), inputs, &|host, model, bytes| {
+                        let (x, g) = bytes.split_at(bytes.len() / 2);
+                        let ([x, carried], [g, of_carried]) =
+                            (Self::joined(x, part.len()), Self::joined(g, part.len()));
+                        let inputs = ([&x[..], &carried], Some([&g[..], &of_carried]));
+                        let ([dx, of_carried], _) =
+                            model.sublayer(host.scope(), self.sublayer(index), inputs)?;
+                        Ok(self.banded(index, [&dx, &of_carried], Arithmetic::Training))
+                    })?;
                 g.replace(&part, channel, &dx)?;
             }
         }

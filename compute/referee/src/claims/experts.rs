@@ -29,7 +29,9 @@ pub(super) fn compute(
             .collect()
     };
     let stored = |ids: &[TensorId], bytes: &[Bytes]| decoder.stored(&whole(ids.into()), bytes);
-    let ids = Vec::from_iter([plan.sublayers[index].norm.weight].into_iter().chain(mixture.router_tensors()));
+    let ids = Vec::from_iter(
+        [plan.sublayers[index].norm.weight].into_iter().chain(mixture.router_tensors()),
+    );
     let routed =
         t.unit(format_args!("the routing"), (&inputs(&ids, &[x])?, 0), &|host, bytes| {
             let routed = units::route(
@@ -74,7 +76,13 @@ pub(super) fn compute(
         })?)?;
     }
     if plan.decoder.has_extended_layers() {
-        return sublayer_unit(t, format_args!("the rest of the sublayer"), (decoder, index), (band, Some(&sums)), true);
+        return sublayer_unit(
+            t,
+            format_args!("the rest of the sublayer"),
+            (decoder, index),
+            (band, Some(&sums)),
+            true,
+        );
     }
     let hidden = t.map(format_args!("the residual connection"), &[x, &sums], &|bytes| {
         let mut hidden = floats(&bytes[0]);

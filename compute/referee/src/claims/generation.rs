@@ -131,10 +131,15 @@ impl Generation<'_> {
             for (name, part) in decoder.parts_of(index, x.residual.len()) {
                 let (name, inputs) = (format_args!("{name}"), x.part(&part, sublayer.channel())?);
                 let mut outputs = match &sublayer.mixture {
-                    Some(mixture) => t.group(name, &|t| experts::compute(t, decoder, (index, mixture), &inputs))?,
-                    None => sublayer_unit(t, name, (decoder, index), (&inputs, None), is_witnessed)?,
+                    Some(mixture) => {
+                        t.group(name, &|t| experts::compute(t, decoder, (index, mixture), &inputs))?
+                    }
+                    None => {
+                        sublayer_unit(t, name, (decoder, index), (&inputs, None), is_witnessed)?
+                    }
                 };
-                let output = (is_witnessed || sublayer.mixture.is_some()).then(|| outputs.pop()).flatten();
+                let output =
+                    (is_witnessed || sublayer.mixture.is_some()).then(|| outputs.pop()).flatten();
                 update.extend(output.filter(|_| is_witnessed));
                 x.replace(&part, sublayer.channel(), &outputs)?;
             }
@@ -245,14 +250,23 @@ pub(super) fn sublayer_unit(
     returns_update: bool,
 ) -> Computed<Vec<Value>> {
     let sublayer = &decoder.plan.sublayers[index];
-    let (tiles, bands) = (whole(sublayer.unrouted_tensors().collect()), x.len() / (1 + usize::from(sublayer.channel().is_some())));
-    let mut inputs: Vec<Value> = tiles.iter().map(|tile| decoder.value(*tile)).collect::<Computed<_>>()?;
+    let (tiles, bands) = (
+        whole(sublayer.unrouted_tensors().collect()),
+        x.len() / (1 + usize::from(sublayer.channel().is_some())),
+    );
+    let mut inputs: Vec<Value> =
+        tiles.iter().map(|tile| decoder.value(*tile)).collect::<Computed<_>>()?;
     inputs.extend(x.iter().chain(routed).cloned());
     t.unit(name, (&inputs, decoder.ops(index, &x[..bands])), &|host, bytes| {
         let (own, routed) = bytes[tiles.len()..].split_at(x.len());
-        let ([residual, channel], routed) = (&Decoder::joined(own, bands), &routed.first().map_or_else(Vec::new, floats));
-        let (model, input) = ((decoder.plan, decoder.stored(&tiles, bytes)), SublayerInput { residual, channel, routed });
-        let [residual, channel, update] = units::sublayer(&mut host.scope(), model, index, input).map_err(engine_failure)?;
+        let ([residual, channel], routed) =
+            (&Decoder::joined(own, bands), &routed.first().map_or_else(Vec::new, floats));
+        let (model, input) = (
+            (decoder.plan, decoder.stored(&tiles, bytes)),
+            SublayerInput { residual, channel, routed },
+        );
+        let [residual, channel, update] =
+            units::sublayer(&mut host.scope(), model, index, input).map_err(engine_failure)?;
         let outputs = decoder.banded(index, [&residual, &channel], Arithmetic::Inference);
         Ok(outputs.into_iter().chain(returns_update.then(|| exact_bytes(&update))).collect())
     })

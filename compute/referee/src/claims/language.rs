@@ -254,12 +254,16 @@ impl<'a> Language<'a> {
         shares: Option<&[f32]>,
         gradients: &mut Gradients,
     ) -> Computed<Vec<f32>> {
-        let (layers, x) = (0..self.plan.sublayers.len() / 2, decoder.begin(t, &example.tokens, Arithmetic::Training)?);
+        let (layers, x) = (
+            0..self.plan.sublayers.len() / 2,
+            decoder.begin(t, &example.tokens, Arithmetic::Training)?,
+        );
         let pass = decoder.forward(t, &layers, x)?;
         let output = &pass.output.residual;
         let (losses, g) = decoder.loss(t, (output, &example.targets), shares, gradients)?;
         if shares.is_some() {
-            let g = decoder.backward(t, (&layers, &pass), decoder.with_zeros(g), gradients)?.residual;
+            let g =
+                decoder.backward(t, (&layers, &pass), decoder.with_zeros(g), gradients)?.residual;
             decoder.embed_backward(t, (&example.tokens, &g), gradients)?;
         }
         Ok(losses)

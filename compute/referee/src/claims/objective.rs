@@ -338,12 +338,10 @@ impl Rollout<'_> {
     fn token(&self, t: &mut Tracer<'_>, sampled: &[u32]) -> Computed<Vec<Value>> {
         let (decoder, ids) =
             (&self.policy.decoder, [self.prompt.example.prompt(), sampled].concat());
-        let (layers, x) = (0..decoder.plan.sublayers.len() / 2, decoder.begin(t, &ids, Arithmetic::Training)?);
+        let (layers, x) =
+            (0..decoder.plan.sublayers.len() / 2, decoder.begin(t, &ids, Arithmetic::Training)?);
         let (pass, last) = (decoder.forward(t, &layers, x)?, ids.len() - 1);
-        let (band, first) = (
-            pass.output.residual.last().or_failed()?,
-            last - last % BAND_ROWS,
-        );
+        let (band, first) = (pass.output.residual.last().or_failed()?, last - last % BAND_ROWS);
         let row = decoder.final_norm(t, (band, first), &[(last - first, 0)])?;
         let (tiles, columns) = decoder.logits(t, (&row, last))?;
         t.unit(format_args!("the draw"), (&tiles, 0), &|_, bytes| {

@@ -160,7 +160,12 @@ impl Stage<'_> {
         } else if !matches!(call, Call::Forward(_)) {
             let shares =
                 is_backward.then(|| vec![1.0 / place.loss_tokens as f32; batch.targets.len()]);
-            let (losses, g) = decoder.loss(t, (&output.residual, &batch.targets), shares.as_deref(), &mut gradients)?;
+            let (losses, g) = decoder.loss(
+                t,
+                (&output.residual, &batch.targets),
+                shares.as_deref(),
+                &mut gradients,
+            )?;
             output = decoder.with_zeros(g);
             witness.add_rows(losses.chunks(1).map(row_bits));
             loss = sequence_loss(&losses);
@@ -168,7 +173,10 @@ impl Stage<'_> {
         let mut outputs = Vec::new();
         if is_backward {
             let g = decoder.backward(t, (layers, &pass), output, &mut gradients)?;
-            (output, outputs) = (if hidden.len() == 0 { decoder.with_zeros(Bands::new()) } else { g }, sums.to_vec());
+            (output, outputs) = (
+                if hidden.len() == 0 { decoder.with_zeros(Bands::new()) } else { g },
+                sums.to_vec(),
+            );
             let offset = decoder.plan.adapter_ranges(layers)[1].start;
             let gradients = self.layout.complete(t, decoder.plan, &gradients)?;
             witness.add_digest(&self.layout.round(

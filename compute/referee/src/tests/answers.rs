@@ -163,7 +163,12 @@ pub(super) fn stages(served: &Served, request: v1::InferenceRequest) -> Vec<Work
     let (middle, hidden) = served.stream(1..2, request.clone(), Vec::new(), hidden);
     let row_bytes = 4 * PinnedModel::of(&served.bundle).unwrap().shape.width();
     let cut = served
-        .stream(2..3, request.clone(), Vec::new(), hidden[..hidden.len() / 2 / row_bytes * row_bytes].to_vec())
+        .stream(
+            2..3,
+            request.clone(),
+            Vec::new(),
+            hidden[..hidden.len() / 2 / row_bytes * row_bytes].to_vec(),
+        )
         .0;
     vec![first, middle, served.stream(2..3, request, Vec::new(), hidden).0, cut]
 }
@@ -287,7 +292,10 @@ fn encoder() -> Served {
 }
 
 impl Served {
-    pub(super) fn of(mut model: Model, change: impl FnOnce(&mut Model, &mut v1::InferenceModel)) -> Self {
+    pub(super) fn of(
+        mut model: Model,
+        change: impl FnOnce(&mut Model, &mut v1::InferenceModel),
+    ) -> Self {
         let (weights, texts) = (
             model.base.as_ref().map(Into::into),
             Some((&model.file("texts.json", b"{}".into())).into()),

@@ -58,7 +58,8 @@ fn answer(name: &str, token_types: u32, features: EncoderFeatures) -> Work {
 /// Returns a safetensors file with random weights.
 fn weights(config: &EncoderConfig) -> Vec<u8> {
     let names = config.features.layout.names();
-    let table = |name: &str, rows| (format!("embeddings.{name}_embeddings.weight"), vec![rows, WIDTH]);
+    let table =
+        |name: &str, rows| (format!("embeddings.{name}_embeddings.weight"), vec![rows, WIDTH]);
     let mut tensors = vec![
         table("word", VOCABULARY),
         table("position", config.positions as usize),

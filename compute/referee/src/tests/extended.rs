@@ -33,10 +33,17 @@ fn with_state() -> impl Iterator<Item = Model> {
 
 /// Returns one answer of each model, and one training step of each dense one.
 fn short() -> Vec<Work> {
-    let mut all = Vec::from_iter(samples::mixtures().into_iter().map(|of| Served::of(model(of), |_, _| {}).batch(request(5, 2))));
+    let mut all = Vec::from_iter(
+        samples::mixtures()
+            .into_iter()
+            .map(|of| Served::of(model(of), |_, _| {}).batch(request(5, 2))),
+    );
     for mut model in dense() {
         let lora = model.adapter(1);
-        all.push(Served::of(model.clone(), |_, wire| wire.adapter = Some((&lora).into())).batch(request(5, 2)));
+        all.push(
+            Served::of(model.clone(), |_, wire| wire.adapter = Some((&lora).into()))
+                .batch(request(5, 2)),
+        );
         all.extend(in_rounds(&model, Some(lora), 5, false));
     }
     all
@@ -44,14 +51,22 @@ fn short() -> Vec<Work> {
 
 pub(super) fn all() -> Vec<Work> {
     let mut all = short();
-    all.extend(stages(&Served::of(model(samples::mixtures().swap_remove(1)), in_pieces), request(6, 3)));
+    all.extend(stages(
+        &Served::of(model(samples::mixtures().swap_remove(1)), in_pieces),
+        request(6, 3),
+    ));
     for mut model in with_state() {
         all.extend(stages(&Served::of(model.clone(), in_pieces), request(258, 2)));
         all.extend(passes(model.clone().with_options(), in_pieces, &[0..1, 1..2, 2..3]));
         let lora = model.adapter(2);
         for objective in [Objective::Dpo { beta_e12: E12 / 2 }, GRPO] {
             let name = format!("{} with {}", model.name, objective.as_str());
-            all.extend(step_claims(&name, job(&model, Some(lora.clone()), objective)).into_iter().skip(3).take(1));
+            all.extend(
+                step_claims(&name, job(&model, Some(lora.clone()), objective))
+                    .into_iter()
+                    .skip(3)
+                    .take(1),
+            );
         }
     }
     all
@@ -62,12 +77,21 @@ pub(super) fn all() -> Vec<Work> {
 fn the_party_that_changes_one_bit_in_any_kind_of_extended_layer_loses() {
     let mut kinds = BTreeSet::new();
     for work in short() {
-        let mut player = Player::new(work.honest.clone(), Box::new(work.files.clone()), machine(SMALL));
+        let mut player =
+            Player::new(work.honest.clone(), Box::new(work.files.clone()), machine(SMALL));
         let (leaves, mut seen) = (player.leaves(&mut Unthrottled).unwrap(), BTreeSet::new());
         for leaf in leaves {
-            let is_layer = ["of layer", "per-layer", "of the embeddings", "routing", "expert", "sublayer", "output layer"]
-                .iter()
-                .any(|word| leaf.name.contains(word));
+            let is_layer = [
+                "of layer",
+                "per-layer",
+                "of the embeddings",
+                "routing",
+                "expert",
+                "sublayer",
+                "output layer",
+            ]
+            .iter()
+            .any(|word| leaf.name.contains(word));
             // The layers of a model differ, but its tiles and experts do not.
             let kind = match leaf.name.contains("of layer") {
                 true => leaf.name.clone(),
@@ -78,14 +102,34 @@ fn the_party_that_changes_one_bit_in_any_kind_of_extended_layer_loses() {
             }
             let (fault, liar) = (FlippedBit { path: leaf.path, bit: 3 }, seen.len() % 2);
             let case = if liar == DEFENDER { &work.forged } else { &work.honest };
-            let mut players = [DEFENDER, CHALLENGER].map(|side| work.player(case, (side == liar).then(|| fault.clone())));
+            let mut players = [DEFENDER, CHALLENGER]
+                .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
             let findings = play((case, SMALL), &mut players, CHALLENGER);
-            assert_eq!(losers(&findings), [liar == DEFENDER, liar == CHALLENGER], "{} {}: {findings:?}", work.name, leaf.name);
-            assert!(findings.last().unwrap().text.contains("recomputed"), "{} {}: {findings:?}", work.name, leaf.name);
+            assert_eq!(
+                losers(&findings),
+                [liar == DEFENDER, liar == CHALLENGER],
+                "{} {}: {findings:?}",
+                work.name,
+                leaf.name
+            );
+            assert!(
+                findings.last().unwrap().text.contains("recomputed"),
+                "{} {}: {findings:?}",
+                work.name,
+                leaf.name
+            );
         }
         kinds.extend(seen);
     }
-    for wanted in ["the backward pass of the Gated DeltaNet", "per-layer table", "projection of the embeddings", "rest of the sublayer"] {
-        assert!(kinds.iter().any(|kind| kind.contains(wanted)), "no game was about {wanted}: {kinds:#?}");
+    for wanted in [
+        "the backward pass of the Gated DeltaNet",
+        "per-layer table",
+        "projection of the embeddings",
+        "rest of the sublayer",
+    ] {
+        assert!(
+            kinds.iter().any(|kind| kind.contains(wanted)),
+            "no game was about {wanted}: {kinds:#?}"
+        );
     }
 }

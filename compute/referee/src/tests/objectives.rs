@@ -25,7 +25,8 @@ use matrixai_protocol::{
 use matrixai_rewards::{ONE_E6, RewardRule, Rewards, WeightedReward};
 use matrixai_training::Context;
 
-pub(super) const GRPO: Objective = Objective::Grpo(GroupSettings { group: 3, max_tokens: 3, fuel: 0 });
+pub(super) const GRPO: Objective =
+    Objective::Grpo(GroupSettings { group: 3, max_tokens: 3, fuel: 0 });
 
 /// Returns a member's shares and the last checkpoint of each of five trainings.
 pub(super) fn all() -> Vec<Work> {

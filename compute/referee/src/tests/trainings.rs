@@ -254,7 +254,12 @@ fn job(
     Job { context, tokens, model, files }
 }
 
-pub(super) fn in_rounds(model: &Model, lora: Option<Lora>, long: usize, is_thorough: bool) -> Vec<Work> {
+pub(super) fn in_rounds(
+    model: &Model,
+    lora: Option<Lora>,
+    long: usize,
+    is_thorough: bool,
+) -> Vec<Work> {
     let adapt = |spec| TrainingSpec {
         rounds: 2,
         steps_per_round: 2,

@@ -51,7 +51,12 @@ impl DeltaHead {
         (g, state_gradient): (Matrix<'_>, &mut [f32]),
         to: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        self.range_backward(thread, (x, start), (g, state_gradient), (to, &mut LeafScratch::default()))
+        self.range_backward(
+            thread,
+            (x, start),
+            (g, state_gradient),
+            (to, &mut LeafScratch::default()),
+        )
     }
 
     fn range_backward(
@@ -108,7 +113,8 @@ impl DeltaHead {
             of_output[..width].copy_from_slice(&joined[width..]);
             simd.norm_backward(&mut of_output[..width], &self.norm, false, unit, factor);
 
-            let before = token.checked_sub(1).map_or(start, |earlier| &matrices[earlier * floats..]);
+            let before =
+                token.checked_sub(1).map_or(start, |earlier| &matrices[earlier * floats..]);
             let gradients = TokenGradients {
                 matrices: [&before[..floats], &matrices[token * floats..][..floats]],
                 output: &of_output,
@@ -117,20 +123,29 @@ impl DeltaHead {
                 lanes: lanes.fit(2 * self.key_width * LANES),
             };
             let [of_beta, of_decay] = simd.delta_token_backward(segment, token, gradients);
-            let (gates, slope) = (segment.gates[token], logistic(row[self.columns.decay] + self.bias));
+            let (gates, slope) =
+                (segment.gates[token], logistic(row[self.columns.decay] + self.bias));
             to[width] = of_beta * gates.beta * (1.0 - gates.beta);
             to[width + 1] = of_decay * gates.decay * self.rate * slope;
 
             // For y = c · r · x with r = 1 / |x|, the gradient of x is c · r · g − (r / c) · (y · g) · y.
             for (part, g) in of_features.chunks_mut(self.key_width).take(2).enumerate() {
-                let (y, r, c) = (segment.token(token)[part], gates.inverse_lengths[part], self.lengths()[part]);
+                let (y, r, c) =
+                    (segment.token(token)[part], gates.inverse_lengths[part], self.lengths()[part]);
                 let along = simd.dot(y, g);
                 simd.scale(g, r * c);
                 simd.add_scaled(g, -(along * r / c), y);
             }
-            simd.silu_backward(&mut of_features[..channels], &segment.convolved[token * channels..]);
+            simd.silu_backward(
+                &mut of_features[..channels],
+                &segment.convolved[token * channels..],
+            );
             for (tap, weights) in self.taps.chunks_exact(channels).enumerate() {
-                simd.add_products(&mut of_window[(token + tap) * channels..][..channels], weights, &of_features);
+                simd.add_products(
+                    &mut of_window[(token + tap) * channels..][..channels],
+                    weights,
+                    &of_features,
+                );
             }
         }
         let (earlier, own) = of_window.split_at(of_history.len());

@@ -106,21 +106,25 @@ fn advance<V: Lanes, const N: usize>(
     let mut recalled = [zero; N];
     for row in 0..rows {
         for panel in 0..N {
-            recalled[panel] = V::splat(key[row]).mul_add(V::from_array(own[panel][row]), recalled[panel]);
+            recalled[panel] =
+                V::splat(key[row]).mul_add(V::from_array(own[panel][row]), recalled[panel]);
         }
     }
     for (token, gates) in segment.gates.iter().enumerate() {
         let ([query, key, value], decay) = (segment.token(token), V::splat(gates.decay));
-        let (query, key, next) = (&query[..rows], &key[..rows], &segment.token((token + 1) % tokens)[1][..rows]);
+        let (query, key, next) =
+            (&query[..rows], &key[..rows], &segment.token((token + 1) % tokens)[1][..rows]);
         let (mut deltas, mut outputs) = ([zero; N], [zero; N]);
         for panel in 0..N {
-            deltas[panel] = V::splat(gates.beta) * (line::<V>(value, first + panel) - decay * recalled[panel]);
+            deltas[panel] =
+                V::splat(gates.beta) * (line::<V>(value, first + panel) - decay * recalled[panel]);
             results[2 * token * panels + first + panel] = recalled[panel].to_array();
         }
         recalled = [zero; N];
         for row in 0..rows {
             for panel in 0..N {
-                let updated = V::splat(key[row]).mul_add(deltas[panel], decay * V::from_array(own[panel][row]));
+                let updated = V::splat(key[row])
+                    .mul_add(deltas[panel], decay * V::from_array(own[panel][row]));
                 own[panel][row] = updated.to_array();
                 outputs[panel] = V::splat(query[row]).mul_add(updated, outputs[panel]);
                 recalled[panel] = V::splat(next[row]).mul_add(updated, recalled[panel]);
@@ -129,7 +133,8 @@ fn advance<V: Lanes, const N: usize>(
         for panel in 0..N {
             results[(2 * token + 1) * panels + first + panel] = outputs[panel].to_array();
             if !matrices.is_empty() {
-                matrices[(token * panels + first + panel) * rows..][..rows].copy_from_slice(own[panel]);
+                matrices[(token * panels + first + panel) * rows..][..rows]
+                    .copy_from_slice(own[panel]);
             }
         }
     }

@@ -29,7 +29,10 @@ fn head() -> DeltaHead {
     }
 }
 
-fn on_thread<T: Send>(simd: InstructionSet, work: impl Fn(&mut ThreadContext<'_>) -> T + Sync) -> T {
+fn on_thread<T: Send>(
+    simd: InstructionSet,
+    work: impl Fn(&mut ThreadContext<'_>) -> T + Sync,
+) -> T {
     let result = Mutex::new(None);
     let run = |thread: &mut ThreadContext<'_>, ()| {
         *result.lock().expect("a lock") = Some(work(thread));
@@ -53,7 +56,8 @@ fn passes(simd: InstructionSet, length: usize) -> [Vec<f32>; 2] {
         state.fill(0.0);
         let parts = x.chunks(length * WIDTH).zip(g.chunks(length * VALUES)).zip(&starts);
         for (((x, g), start), dx) in parts.zip(dx.chunks_mut(length * WIDTH)).rev() {
-            let (x, g, dx) = (Matrix::new(x, WIDTH), Matrix::new(g, VALUES), MatrixMut::new(dx, WIDTH));
+            let (x, g, dx) =
+                (Matrix::new(x, WIDTH), Matrix::new(g, VALUES), MatrixMut::new(dx, WIDTH));
             head.backward(thread, (x, start), (g, &mut state), dx).expect("a pass");
         }
         [y, dx]
@@ -67,12 +71,16 @@ fn formula(x: &[f64]) -> Vec<f64> {
     let squares = |x: &[f64]| x.iter().map(|x| x * x).sum::<f64>();
     for (token, row) in x.chunks(WIDTH).enumerate() {
         let convolved = |channel: usize| {
-            let term = |back: usize| f64::from(head.taps[(3 - back) * CHANNELS + channel]) * x[(token - back) * WIDTH + channel];
+            let term = |back: usize| {
+                f64::from(head.taps[(3 - back) * CHANNELS + channel])
+                    * x[(token - back) * WIDTH + channel]
+            };
             let sum: f64 = (0..=token.min(3)).map(term).sum();
             sum * sigmoid(sum)
         };
         let features: Vec<f64> = (0..CHANNELS).map(convolved).collect();
-        let unit = |part: &[f64]| Vec::from_iter(part.iter().map(|x| x / (squares(part) + 1e-6).sqrt()));
+        let unit =
+            |part: &[f64]| Vec::from_iter(part.iter().map(|x| x / (squares(part) + 1e-6).sqrt()));
         let (query, key) = (unit(&features[..KEYS]), unit(&features[KEYS..2 * KEYS]));
         let decay = libm::exp(-0.3 * libm::log1p(libm::exp(row[WIDTH - 1] - 0.5)));
         let mut output = [0.0; VALUES];
@@ -86,7 +94,9 @@ fn formula(x: &[f64]) -> Vec<f64> {
         }
         let length = (squares(&output) / VALUES as f64 + 1e-3).sqrt();
         let gated = output.iter().zip(&head.norm).zip(&row[CHANNELS..]);
-        outputs.extend(gated.map(|((y, weight), z)| y / length * f64::from(*weight) * z * sigmoid(*z)));
+        outputs.extend(
+            gated.map(|((y, weight), z)| y / length * f64::from(*weight) * z * sigmoid(*z)),
+        );
     }
     outputs
 }
@@ -107,13 +117,17 @@ fn outputs_and_gradients_follow_the_formulas() {
             formula(&x).iter().zip(&g).map(|(y, g)| y * g).sum::<f64>()
         };
         let (found, wanted) = (f64::from(dx[index]), (loss(1e-5) - loss(-1e-5)) / 2e-5);
-        assert!((found - wanted).abs() < 1e-4 * (1.0 + wanted.abs()), "{index}: {found} is not {wanted}");
+        assert!(
+            (found - wanted).abs() < 1e-4 * (1.0 + wanted.abs()),
+            "{index}: {found} is not {wanted}"
+        );
     }
 }
 
 #[test]
 fn no_bit_depends_on_the_instruction_set_or_on_the_calls() {
-    let bits = |passes: [Vec<f32>; 2]| Vec::from_iter(passes.concat().into_iter().map(f32::to_bits));
+    let bits =
+        |passes: [Vec<f32>; 2]| Vec::from_iter(passes.concat().into_iter().map(f32::to_bits));
     let wanted = bits(passes(InstructionSet::fastest(), TOKENS));
     for simd in InstructionSet::available() {
         for length in [1, 2, 33, TOKENS] {

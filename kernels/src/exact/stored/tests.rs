@@ -276,8 +276,16 @@ fn paged_attention_equals_the_attention_of_training_in_any_chunks() {
                 let queries =
                     queries.part(index * chunk..index * chunk + out.rows(), 0..heads * width);
                 let position = first + index * chunk;
-                PagedAttention { layout, queries, position, pages: &pages, window, scale, sinks: &[] }
-                    .forward(thread, out)
+                PagedAttention {
+                    layout,
+                    queries,
+                    position,
+                    pages: &pages,
+                    window,
+                    scale,
+                    sinks: &[],
+                }
+                .forward(thread, out)
             });
             done.unwrap();
             assert!(

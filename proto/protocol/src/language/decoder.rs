@@ -151,9 +151,13 @@ impl From<StoredDecoder> for Decoder {
             StoredFamily::WithExperts(family, features, experts, joint_head_norms) => {
                 (family, DecoderFeatures { experts: Some(experts), joint_head_norms, ..features })
             }
-            StoredFamily::WithExtensions(family, features, experts, joint_head_norms, extensions) => {
-                (family, DecoderFeatures { experts, joint_head_norms, extensions, ..features })
-            }
+            StoredFamily::WithExtensions(
+                family,
+                features,
+                experts,
+                joint_head_norms,
+                extensions,
+            ) => (family, DecoderFeatures { experts, joint_head_norms, extensions, ..features }),
         };
         Self {
             family,
@@ -221,7 +225,8 @@ impl Decoder {
     /// may not.
     #[must_use]
     pub fn is_adaptable(&self, projection: Projection) -> bool {
-        self.dims(projection) != (0, 0) && (self.features.experts.is_none() || !projection.is_feed_forward())
+        self.dims(projection) != (0, 0)
+            && (self.features.experts.is_none() || !projection.is_feed_forward())
     }
 
     /// Returns whether the decoder has [`DecoderExtensions`], which workers before rules version 7 lack.

@@ -25,7 +25,8 @@ impl Decoder {
     #[must_use]
     pub fn mixer_of_kind(&self, kind: usize) -> Mixer {
         let Self { key_heads, head_width, .. } = *self;
-        let usual = Mixer::Attention(AttentionHeads { key_heads, head_width, values_from_keys: false });
+        let usual =
+            Mixer::Attention(AttentionHeads { key_heads, head_width, values_from_keys: false });
         self.features.extensions.mixers.get(kind).copied().unwrap_or(usual)
     }
 
@@ -43,7 +44,8 @@ impl Decoder {
     #[must_use]
     pub fn key_sources(&self) -> Vec<usize> {
         let shared = self.layers - self.features.extensions.shared_layers..self.layers;
-        let mut sources: Vec<_> = shared.filter_map(|layer| self.key_source(layer as usize)).collect();
+        let mut sources: Vec<_> =
+            shared.filter_map(|layer| self.key_source(layer as usize)).collect();
         sources.sort_unstable();
         sources.dedup();
         sources
@@ -78,8 +80,8 @@ impl Decoder {
     #[must_use]
     pub fn layer_shape(&self, layer: usize) -> LayerShape {
         use Projection::{
-            DeltaBeta, DeltaDecay, DeltaGate, DeltaInput, DeltaOutput, Down, Gate, Key, Output, Query,
-            Up, Value,
+            DeltaBeta, DeltaDecay, DeltaGate, DeltaInput, DeltaOutput, Down, Gate, Key, Output,
+            Query, Up, Value,
         };
         let (extensions, width, mixer) = (&self.features.extensions, self.width, self.mixer(layer));
         let is_shared = self.key_source(layer).is_some();
@@ -179,7 +181,8 @@ impl Decoder {
     #[must_use]
     pub fn head_norm_widths_of(&self, layer: usize) -> Option<[u32; 2]> {
         let Mixer::Attention(of) = self.mixer(layer) else { return None };
-        let heads = if self.features.joint_head_norms { [self.heads, of.key_heads] } else { [1; 2] };
+        let heads =
+            if self.features.joint_head_norms { [self.heads, of.key_heads] } else { [1; 2] };
         self.features.head_norms.then(|| heads.map(|heads| heads * of.head_width))
     }
 
@@ -192,7 +195,8 @@ impl Decoder {
     /// Returns the number of a layer's parameters outside its matrices, given the size of one norm.
     fn layer_vectors(&self, layer: usize, norm: u64) -> u64 {
         let (features, shape) = (&self.features, self.layer_shape(layer));
-        let (extensions, experts) = (&features.extensions, features.experts.map_or(0, |of| of.count));
+        let (extensions, experts) =
+            (&features.extensions, features.experts.map_or(0, |of| of.count));
         let biased = shape.projections.iter().filter(|(of, _)| self.biased.contains(of));
         let mixer = match shape.mixer {
             Mixer::Attention(_) => {
@@ -201,14 +205,17 @@ impl Decoder {
                     + u32::from(self.key_source(layer).is_none()) * key
                     + u32::from(extensions.attention_sinks) * self.heads
             }
-            Mixer::DeltaNet(net) => net.channels() * net.taps + 2 * net.value_heads + net.value_width,
+            Mixer::DeltaNet(net) => {
+                net.channels() * net.taps + 2 * net.value_heads + net.value_width
+            }
         };
         let mixture = match extensions.mixture {
             MixtureForm::Plain | MixtureForm::SharedExpert { .. } => 0,
             MixtureForm::BesideDense { .. } => 4 * self.width + experts,
             MixtureForm::Clamped { .. } => experts * (1 + 2 * self.inner + self.width),
         };
-        let norms = 2 * (1 + u64::from(features.output_norms)) + u64::from(extensions.per_layer_width > 0);
+        let norms =
+            2 * (1 + u64::from(features.output_norms)) + u64::from(extensions.per_layer_width > 0);
         biased.map(|(_, (_, outputs))| u64::from(*outputs)).sum::<u64>()
             + norms * norm
             + u64::from(mixer + mixture + u32::from(extensions.layer_scalars))
@@ -225,8 +232,9 @@ impl Decoder {
         let per_layer = u64::from(self.features.extensions.per_layer_width);
         let embeddings = vocabulary * width * if self.tied { 1 } else { 2 }
             + per_layer * (vocabulary * u64::from(self.layers) + 1);
-        let of_layer =
-            |layer| self.layer_weights(layer, |experts| experts.count) + self.layer_vectors(layer, norm);
+        let of_layer = |layer| {
+            self.layer_weights(layer, |experts| experts.count) + self.layer_vectors(layer, norm)
+        };
         embeddings + positions + self.all_layers().map(of_layer).sum::<u64>() + norm
     }
 }

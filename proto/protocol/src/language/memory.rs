@@ -92,7 +92,8 @@ impl LanguageSpec {
         let tokens = u64::from(self.sequence);
         let logits = tokens.min(MICRO_BATCH_TOKENS) * u64::from(self.decoder.vocabulary);
         let activations = tokens * (self.saved_values(layers) + 2 * self.layer_activations());
-        let of_layer = self.decoder.all_layers().map(|layer| self.adapter_parameters(layer..layer + 1));
+        let of_layer =
+            self.decoder.all_layers().map(|layer| self.adapter_parameters(layer..layer + 1));
         let trainable = of_layer.max().unwrap_or(0) * layers;
         4 * (10 * trainable + (activations + u64::from(is_last) * logits) / 8 * 9)
     }
@@ -122,7 +123,8 @@ impl LanguageSpec {
     /// Returns the number of the largest layer's activations for one token.
     fn layer_activations(&self) -> u64 {
         let Decoder { width, heads, ref features, .. } = self.decoder;
-        let (rank, extensions) = (self.lora.as_ref().map_or(0, |lora| lora.rank), &features.extensions);
+        let (rank, extensions) =
+            (self.lora.as_ref().map_or(0, |lora| lora.rank), &features.extensions);
         let of_layer = |LayerShape { mixer, inner, .. }| {
             let mixed = match mixer {
                 Mixer::Attention(of) => {
@@ -132,10 +134,17 @@ impl LanguageSpec {
                         + u32::from(self.decoder.has_extended_layers()) * (queries + 3 * keys)
                         + u32::from(extensions.attention_gate) * 2 * queries
                 }
-                Mixer::DeltaNet(net) => net.channels() + 2 * (net.values() + net.value_heads) + rank,
+                Mixer::DeltaNet(net) => {
+                    net.channels() + 2 * (net.values() + net.value_heads) + rank
+                }
             };
-            let embedded = 3 * extensions.per_layer_width + width * extensions.per_layer_width.min(1);
-            (4 + 2 * u32::from(features.output_norms)) * width + mixed + 3 * inner + 7 * rank + embedded
+            let embedded =
+                3 * extensions.per_layer_width + width * extensions.per_layer_width.min(1);
+            (4 + 2 * u32::from(features.output_norms)) * width
+                + mixed
+                + 3 * inner
+                + 7 * rank
+                + embedded
         };
         self.decoder.layer_shapes(self.decoder.all_layers()).map(of_layer).max().unwrap_or(0).into()
     }
@@ -179,7 +188,9 @@ impl Decoder {
             }
         }
         let page_values = cached.max(head_values.into());
-        let heads_per_page = page_values.checked_div(head_values.into()).unwrap_or(1).min(heads.max(1).into()) as u32;
+        let heads_per_page =
+            page_values.checked_div(head_values.into()).unwrap_or(1).min(heads.max(1).into())
+                as u32;
         CacheSize { page_values, heads_per_page, state_pages: heads.div_ceil(heads_per_page) }
     }
 }

@@ -31,8 +31,9 @@ use matrixai_texts::{
     config::ModelConfig,
     gguf::text_files,
     tokenizer::{
-        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, PROCESSOR_TEMPLATE, SPECIAL_TOKENS, TEMPLATE,
-        TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE, add_processor_template, add_tool_template, chat_templates,
+        CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, PROCESSOR_TEMPLATE,
+        SPECIAL_TOKENS, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE,
+        add_processor_template, add_tool_template, chat_templates,
     },
     unapplied,
 };

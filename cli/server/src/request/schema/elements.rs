@@ -8,7 +8,8 @@ use serde_json::Value;
 /// The rule for a string, which is not quoted and therefore includes the tag that ends it.
 pub(crate) const TEXT_RULE: &str = "element_text[lazy]: /(?s:.*)\\n<\\/parameter>\\n/\n";
 /// The keywords that describe a value without constraining it.
-pub(super) const ANNOTATIONS: [&str; 5] = ["$schema", "title", "description", "default", "examples"];
+pub(super) const ANNOTATIONS: [&str; 5] =
+    ["$schema", "title", "description", "default", "examples"];
 const JSON_TYPES: [&str; 5] = ["integer", "number", "boolean", "array", "object"];
 
 impl Schema {

@@ -21,7 +21,11 @@ const ABLATIONS: [(&str, fn(&mut Decoder)); 6] = [
         decoder.features.attention_kinds.iter_mut().for_each(|kind| kind.window = 0);
     }),
     ("RoPE scaling", |decoder| {
-        decoder.features.attention_kinds.iter_mut().for_each(|kind| kind.period_factors_e12.clear());
+        decoder
+            .features
+            .attention_kinds
+            .iter_mut()
+            .for_each(|kind| kind.period_factors_e12.clear());
     }),
     ("the query scaling", |decoder| decoder.features.extensions.query_scaling = None),
     ("the logit cap", |decoder| decoder.features.extensions.logit_cap_e12 = 0),
@@ -84,7 +88,8 @@ fn every_extended_family_has_the_scores_of_transformers() {
 fn a_gguf_file_gives_the_decoder_of_the_config() {
     for family in recorded("scores") {
         let (name, mut decoder) = (&family["name"], parse(&family["config"]));
-        let own = FAMILIES.iter().find(|of| model_type(&family["config"]) == of.model_type).unwrap();
+        let own =
+            FAMILIES.iter().find(|of| model_type(&family["config"]) == of.model_type).unwrap();
         let Some(architecture) = own.gguf.as_ref().filter(|_| decoder.has_extended_layers()) else {
             continue;
         };

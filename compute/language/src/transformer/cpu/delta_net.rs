@@ -23,7 +23,10 @@ impl CpuLayers<'_> {
         let starts = self.kv_cache.as_mut().map_or(&mut own, |cache| cache.block(layer));
         starts.resize(heads.len() * floats, 0.0);
         let mut out = MatrixMut::new(out, heads.len() * width);
-        let tasks = heads.iter().zip(starts.chunks_exact_mut(floats)).map(|task| (task, out.take_columns(width)));
+        let tasks = heads
+            .iter()
+            .zip(starts.chunks_exact_mut(floats))
+            .map(|task| (task, out.take_columns(width)));
         self.scope.each(tasks, |thread, ((head, start), mut out)| {
             let mut state = Floats::zeros(floats);
             for rows in &micro_batch.sequences {
@@ -47,20 +50,29 @@ impl CpuLayers<'_> {
         to: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
         let heads = tensors.heads(|id| self.store.values(id));
-        let (width, inputs, floats) = (heads[0].value_width(), heads[0].inputs(), heads[0].state_floats());
+        let (width, inputs, floats) =
+            (heads[0].value_width(), heads[0].inputs(), heads[0].state_floats());
         let (g, prefix) = (Matrix::new(g, heads.len() * width), micro_batch.prefix);
         let mut terms = shaped(&mut self.scratch.extended[0], x.rows(), heads.len() * inputs);
         let tasks = heads.iter().enumerate().map(|task| (task, terms.take_columns(inputs)));
         self.scope.each(tasks, |thread, ((index, head), mut to)| {
             let [mut start, mut of_start, mut of_state] = [floats; 3].map(Floats::zeros);
             let part = |rows: &std::ops::Range<usize>| {
-                (x.part(rows.clone(), 0..x.columns()), g.part(rows.clone(), index * width..(index + 1) * width))
+                (
+                    x.part(rows.clone(), 0..x.columns()),
+                    g.part(rows.clone(), index * width..(index + 1) * width),
+                )
             };
             head.forward(thread, part(&(0..prefix)).0, &mut start, None)?;
             for rows in micro_batch.sequences.iter().filter(|rows| rows.start >= prefix) {
                 let (x, g) = part(rows);
                 of_state.fill(0.0);
-                head.backward(thread, (x, &start), (g, &mut of_state), to.part(rows.clone(), 0..inputs))?;
+                head.backward(
+                    thread,
+                    (x, &start),
+                    (g, &mut of_state),
+                    to.part(rows.clone(), 0..inputs),
+                )?;
                 thread.instructions.add(&mut of_start, &of_state);
             }
             if prefix == 0 {

@@ -96,10 +96,15 @@ impl<L: Layers> Pass<'_, L> {
     }
 
     /// Returns the rows for the next stage, or with `is_gradient` those for the previous one.
-    pub(in crate::transformer) fn stream(&mut self, is_gradient: bool) -> Result<Vec<f32>, Stopped> {
-        let (residual, channels) = (self.layers.read(&self.buffers.residual)?, &self.buffers.channels);
+    pub(in crate::transformer) fn stream(
+        &mut self,
+        is_gradient: bool,
+    ) -> Result<Vec<f32>, Stopped> {
+        let (residual, channels) =
+            (self.layers.read(&self.buffers.residual)?, &self.buffers.channels);
         let channels = if is_gradient { &channels.gradients } else { &channels.values };
-        let parts = Vec::from_iter([&residual[..]].into_iter().chain(channels.iter().map(|of| &of[..])));
+        let parts =
+            Vec::from_iter([&residual[..]].into_iter().chain(channels.iter().map(|of| &of[..])));
         Ok(self.plan.stream().join(&parts).into_iter().map(canonical).collect())
     }
 

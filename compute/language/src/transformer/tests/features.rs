@@ -16,7 +16,7 @@ fn gemma_from_scratch() {
 #[test]
 fn adapters_on_gemma_with_clipping() {
     check(
-        &clipped(spec(gemma(), 1, gemma().projections())),
+        &clipped(spec(gemma(), 1, &gemma().projections())),
         &[21, 9],
         "4001df0340e7f653102f2633fbef6935",
     );

@@ -201,7 +201,7 @@ fn adapters_on_parts_of_llama_with_clipping() {
 }
 
 pub(super) fn in_int8(decoder: Decoder) -> LanguageSpec {
-    let mut spec = spec(decoder.clone(), 1, decoder.projections());
+    let mut spec = spec(decoder.clone(), 1, &decoder.projections());
     spec.options.precision = Precision::Int8;
     spec
 }

@@ -153,7 +153,7 @@ fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
         );
         assert!(open(&whole, &[&base]).unwrap().trained() == scratch.trained());
 
-        let spec = spec(decoder.clone(), 1, decoder.projections());
+        let spec = spec(decoder.clone(), 1, &decoder.projections());
         let mut adapted = open(&spec, &[&base]).unwrap();
         assert!(adapted.to_merged_safetensors() == base, "a new adapter changes nothing");
         adapted.restart(

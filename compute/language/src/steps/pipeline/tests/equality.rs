@@ -71,13 +71,13 @@ fn only_layers(tensors: &[Tensor], layers: &Range<usize>, is_tied: bool) -> Vec<
 fn every_split_trains_like_one_machine_without_the_bytes_of_other_layers() {
     for (decoder, targets) in [
         (llama(), llama().projections()),
-        (Decoder { tied: false, ..llama() }, &[Value][..]),
+        (Decoder { tied: false, ..llama() }, vec![Value]),
         (gpt2(), gpt2().projections()),
         (gemma(), gemma().projections()),
-        (phi(), &[Query, Up][..]),
+        (phi(), vec![Query, Up]),
     ] {
         let decoder = three_layers(decoder);
-        let (job, tensors) = (Job::new(language(&decoder, targets), &LENGTHS), tensors(&decoder));
+        let (job, tensors) = (Job::new(language(&decoder, &targets), &LENGTHS), tensors(&decoder));
         for bounds in SPLITS {
             let stages = job.pipeline(bounds, |layers| only_layers(&tensors, layers, decoder.tied));
             check(&job, &weight_files(&tensors), None, stages);
@@ -107,7 +107,7 @@ fn a_stage_checks_its_own_weights() {
 #[test]
 fn long_sequences_and_adapters_of_several_blocks() {
     let decoder = three_layers(Decoder { inner: 301, ..llama() });
-    let mut language = language(&decoder, decoder.projections());
+    let mut language = language(&decoder, &decoder.projections());
     language.lora.as_mut().unwrap().rank = 63;
     assert!(language.trainable_parameters() * 2 / 3 > BLOCK_VALUES as u64);
     let job = Job::new(language, &[600, 257, 5, 300, 290]);
@@ -178,7 +178,7 @@ fn activations_that_overflow_diverge_as_on_one_machine() {
 #[test]
 fn witnesses_differ_between_calls_but_not_between_instruction_sets() {
     let decoder = three_layers(gemma());
-    let job = Job::new(language(&decoder, decoder.projections()), &LENGTHS);
+    let job = Job::new(language(&decoder, &decoder.projections()), &LENGTHS);
     let base = weight_files(&tensors(&decoder));
     let witnesses = |instructions| {
         let stage = |layer: usize| {
@@ -212,7 +212,7 @@ impl Throttle for Countdown {
 #[test]
 fn a_call_depends_on_its_arguments_but_not_on_earlier_or_cancelled_calls() {
     let decoder = three_layers(Decoder { inner: 1501, ..llama() });
-    let job = Job::new(language(&decoder, decoder.projections()), &LENGTHS);
+    let job = Job::new(language(&decoder, &decoder.projections()), &LENGTHS);
     let base = weight_files(&tensors(&decoder));
     let adapter = job.trainer().stage_adapter(1..2).unwrap();
     let [hidden, gradient, other] = [1, 2, 3].map(|seed| noise(seed, 600 * 19));
