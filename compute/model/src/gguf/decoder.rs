@@ -8,8 +8,10 @@ use super::{
     rotary::{self, ORIGINAL_CONTEXT, to_e12},
     table::GgufContents,
     value::{Result, refusal},
+    weights::PREDICTION_BLOCKS,
 };
 use crate::{families::GgufExperts, file::WeightFile};
+use matrixai_kernels::exact::WeightFormat;
 use matrixai_protocol::language::{
     Decoder, ExpertStorage, Experts, Family, MixtureForm, Projection, QueryScaling,
 };
@@ -24,6 +26,9 @@ pub(super) const PER_LAYER_WIDTH: &str = "embedding_length_per_layer_input";
 /// The hyperparameters of unsupported variants, which must be 0 if they are present.
 const MUST_BE_ZERO: [&str; 3] =
     ["expert_shared_count", "attn_logit_softcapping", "attention.scale"];
+/// The architectures that workers before rules version 7 know. This list never grows.
+const OLDER_ARCHITECTURES: [&str; 8] =
+    ["llama", "qwen2", "qwen3", "gemma3", "phi3", "smollm3", "qwen3moe", "olmoe"];
 /// The key of files whose matrices expect a Hadamard transform of their inputs.
 const HADAMARD: &str = "prism.hadamard.version";
 
@@ -51,8 +56,19 @@ pub fn decoder_of_parts(files: &[WeightFile]) -> Result<Decoder> {
     let global = rotary::scaled_kind(&contents, &mut decoder)?;
     set_extensions(&contents, &mut decoder)?;
     layers::set_kinds(&contents, &mut decoder, &global)?;
+    // Only an extension keeps a model from older workers, and this one changes no arithmetic.
+    if !decoder.is_extended() && !is_readable_by_older_workers(&contents)? {
+        decoder.features.extensions.nested = true;
+    }
     validate(&decoder)?;
     Ok(decoder)
+}
+
+/// Returns whether workers before rules version 7 can list the file's tensors.
+fn is_readable_by_older_workers(contents: &GgufContents<'_>) -> Result<bool> {
+    Ok(OLDER_ARCHITECTURES.contains(&contents.architecture.gguf.name)
+        && contents.integer(PREDICTION_BLOCKS)?.unwrap_or(0) == 0
+        && contents.tensors.iter().all(|tensor| tensor.format != WeightFormat::Mxfp4))
 }
 
 fn refuse_variants(contents: &GgufContents<'_>) -> Result<()> {

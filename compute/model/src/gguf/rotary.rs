@@ -112,6 +112,9 @@ fn apply_yarn(
     original: u32,
     factors: &mut [f64],
 ) -> Result<f64> {
+    if !contents.architecture.family.scales_queries {
+        contents.require_neutral("rope.scaling.yarn_log_multiplier", 0.0)?;
+    }
     contents.require_neutral("rope.scaling.yarn_ext_factor", 1.0)?;
     let width = f64::from(kind.rotary_width);
     let pair_with_turns = |turns: f64| {

@@ -94,11 +94,22 @@ fn model(architecture: &str) -> GgufWriter {
 
 #[test]
 fn every_architecture_gives_its_decoder_and_has_all_its_tensors() {
-    let mut qwen3 = small_decoder(2);
-    qwen3.features.head_norms = true;
-    let plain = [("qwen3vl", qwen3), ("mistral3", small_decoder(2))];
-    for (architecture, decoder) in models().into_iter().chain(plain) {
+    for (architecture, decoder) in models() {
         assert_eq!(load(&file(architecture, &decoder).finish().into()).unwrap(), decoder);
+    }
+}
+
+#[test]
+fn a_file_that_older_workers_cannot_read_has_an_extension() {
+    for (architecture, format, is_extended) in [
+        ("qwen3vl", WeightFormat::Q4_0, true),
+        ("mistral3", WeightFormat::Q4_0, true),
+        ("llama", WeightFormat::Mxfp4, true),
+        ("llama", WeightFormat::Q4_0, false),
+    ] {
+        let writer = gguf::random_model(architecture, &small_decoder(2), format, 1).unwrap();
+        let decoder = load(&writer.finish().into()).unwrap();
+        assert_eq!((decoder.is_extended(), decoder.has_extended_layers()), (is_extended, false));
     }
 }
 
