@@ -53,7 +53,7 @@ pub use host::{
     ServiceChannel, TrainingRequest,
 };
 pub use membership::membership_claim;
-pub use pages::{newcomer::USED_KEY, owner_controls::WORKER_REPORTS};
+pub use pages::owner_controls::WORKER_REPORTS;
 pub use response::{error_response, security_middleware, unauthorized_response};
 pub use routes::routes;
 pub use site::Site;

@@ -147,7 +147,7 @@ pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Statu
             .delegated_key(&key)
             .and_then(|_| state.account_of_key(&key))
             .ok_or_else(|| match state.knows_key(&key) {
-                true => Status::not_found(matrixai_pages::USED_KEY),
+                true => Status::not_found(matrixai_views::USED_KEY),
                 false => Status::not_found("no account has this key"),
             }),
     }

@@ -57,5 +57,9 @@ pub use usage::UsageReport;
 pub use verified::VerifiedJob;
 pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings, unsaved_ms};
 
+/// The message of NOT_FOUND for a key that the ledger has seen before, such as a replaced one.
+pub const USED_KEY: &str =
+    "no account has this key, which has been used before and cannot open one";
+
 #[cfg(test)]
 mod tests;

@@ -126,6 +126,7 @@ impl Transport for HttpTransport {
         let exchanged = self.exchange_with_retries(&body.to_string());
         let (status, mut reply) = exchanged.map_err(|error| match error {
             ureq::Error::BodyExceedsLimit(_) => ChainError::TooLarge,
+            ureq::Error::Timeout(_) => unreachable("it did not answer before the timeout"),
             error => unreachable(&error.to_string()),
         })?;
         match status {

@@ -15,8 +15,6 @@ use matrixai_views::{chain_name, halt_text, tokens_as_mai};
 const PARTS_MAX: u128 = 64;
 /// The only halt during which the ledger still accepts withdrawals.
 const PAUSED: &str = "paused";
-/// The part of a coordinator's NOT_FOUND message that identifies a key that once had an account.
-const USED_KEY: &str = "has been used before";
 
 /// An address that a user has entered as the receiver of withdrawals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -337,7 +335,9 @@ impl Client {
         let account = match self.confirmed_account(&signer.public_key()).await {
             Err(error) if error.name() == "not_found" => {
                 let reply = self.account_of_key(signer).await;
-                let error = if reply.is_err_and(|error| error.message().contains(USED_KEY)) {
+                let error = if reply
+                    .is_err_and(|error| error.message().contains(matrixai_views::USED_KEY))
+                {
                     Error::refused("this key has been replaced or revoked")
                         .with_hint(": give the account's current key with --key")
                 } else {

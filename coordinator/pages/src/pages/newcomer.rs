@@ -14,10 +14,6 @@ use matrixai_proto::v1::{self, accounts_client::AccountsClient, cluster_client::
 use matrixai_protocol::{ids, money};
 use matrixai_views::mai;
 
-/// The message of NOT_FOUND for a key that the ledger has seen before, such as a replaced one.
-pub const USED_KEY: &str =
-    "no account has this key, which has been used before and cannot open one";
-
 pub(super) async fn page(context: &RequestContext) -> Result<Page> {
     let mut sign_up = keys::sign_up_page(context);
     let Some(backing) = &context.genesis.backing else { return Ok(sign_up) };
@@ -43,7 +39,7 @@ pub(super) async fn page(context: &RequestContext) -> Result<Page> {
     let existing = optional(ask!(context.site, AccountsClient.get_account, request))?;
     let request = v1::GetAccountRequest { account: key.to_vec() };
     let is_used = match ask!(context.site, AccountsClient.get_account, request) {
-        Err(status) if status.message() == USED_KEY => true,
+        Err(status) if status.message() == matrixai_views::USED_KEY => true,
         found => optional(found)?.is_some(),
     };
     // If another key has replaced this one, a payment would go to an account that the visitor cannot use.
