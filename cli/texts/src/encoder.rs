@@ -20,7 +20,7 @@ pub const SENTENCE_CONFIG: &str = "sentence_bert_config.json";
 pub const ENCODE_CONFIG: &str = "config_sentence_transformers.json";
 
 /// The supported values of `model_type`, each with its differences from BERT.
-const ENCODER_TYPES: [(&str, EncoderFeatures); 4] = [
+pub(crate) const ENCODER_TYPES: [(&str, EncoderFeatures); 4] = [
     ("bert", EncoderFeatures::BERT),
     ("mpnet", EncoderFeatures::MPNET),
     ("roberta", EncoderFeatures::ROBERTA),

@@ -95,7 +95,7 @@ impl ModelTokenizer {
             parsed(TOKENIZER_CONFIG)?,
             parsed(SPECIAL_TOKENS)?,
             parsed(GENERATION_CONFIG)?,
-            parsed(CONFIG)?,
+            crate::config::with_text_entries(parsed(CONFIG)?),
         ];
         let mark = |name: &'static str| {
             let configured = values(&settings, name)
@@ -272,7 +272,7 @@ impl ModelTokenizer {
         // Without `generation_config.json`, `transformers` takes the generation settings from
         // `config.json`.
         let mut settings = parsed(GENERATION_CONFIG).unwrap_or_else(|| {
-            let mut config = parsed(CONFIG).unwrap_or_default();
+            let mut config = crate::config::with_text_entries(parsed(CONFIG).unwrap_or_default());
             config.retain(|name, _| {
                 ["bos_token_id", "eos_token_id", "pad_token_id"].contains(&name.as_str())
             });

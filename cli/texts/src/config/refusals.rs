@@ -9,8 +9,10 @@ use serde_json::{Value, json};
 
 pub(super) const LOGIT_CAP: &str = "final_logit_softcapping";
 pub(super) const QUANTISATION: &str = "quantization_config";
-/// The values of `model_type` that [`crate::encoder`] reads.
-const ENCODER_TYPES: &str = "bert, mpnet, roberta, xlm-roberta";
+
+fn encoder_types() -> String {
+    crate::encoder::ENCODER_TYPES.map(|(name, _)| name).join(", ")
+}
 
 /// Refuses the kinds of model that are not supported, by the entries that reveal them.
 pub(super) fn refuse_kinds(entries: &mut Entries, family: Option<&ModelFamily>) -> Result<()> {
@@ -53,8 +55,9 @@ pub(super) fn refuse_variants(entries: &mut Entries) -> Result<()> {
         if let Some(value) = entries.take(name).filter(|value| !accepted.contains(value)) {
             return Err(TextError::new(format!(
                 "`{name}` is {}, but a decoder with bidirectional attention is not supported: use \
-                 a model that generates text, or an encoder for embeddings ({ENCODER_TYPES})",
-                quoted(&value.to_string())
+                 a model that generates text, or an encoder for embeddings ({})",
+                quoted(&value.to_string()),
+                encoder_types()
             )));
         }
     }
@@ -81,8 +84,9 @@ pub(super) fn unknown_type(name: &str) -> TextError {
     }
     TextError::new(format!(
         "`model_type` is {:?}; the supported types are {}, and only for embeddings and reranking \
-         {ENCODER_TYPES}",
+         {}",
         quoted(name),
-        known.join(", ")
+        known.join(", "),
+        encoder_types()
     ))
 }

@@ -379,7 +379,8 @@ fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
 
 fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
     let mut modules = config.targets.clone();
-    if modules.is_empty() {
+    // A list of targets may also name modules that only a multimodal model's towers have.
+    if modules.is_empty() || decoder.is_extended() {
         let file = map_weights(&source.weight_path(ADAPTER_WEIGHTS)?)?;
         let tensors =
             weights::tensors(&file).map_err(|error| source.file_error(ADAPTER_WEIGHTS, error))?;
