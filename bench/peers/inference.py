@@ -23,12 +23,13 @@ import math
 import os
 import pathlib
 import random
-import re
 import subprocess
 import time
 import urllib.request
 from collections.abc import Callable
 from typing import Any
+
+from local_server import LocalServer
 
 # The packages are imported dynamically, so that this file can be type-checked without installing them.
 llama_cpp, np = map(importlib.import_module, ["llama_cpp", "numpy"])
@@ -108,16 +109,8 @@ class Peer:
         llama_cpp.llama_model_free(self.model)
 
 
-class Server:
-    """A running `matrixai serve --here`."""
-
-    def __init__(self, binary: str, path: str, threads: int) -> None:
-        command = [binary, "serve", "--here", "--model", path, "--listen", "127.0.0.1:0", "--threads", str(threads)]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        assert self.process.stdout
-        self.url = next(match[0] for line in self.process.stdout if (match := re.search(r"http://127\.0\.0\.1:\d+/v1", line)))
-        with urllib.request.urlopen(f"{self.url}/models") as response:
-            self.model = json.load(response)["data"][0]["id"]
+class Server(LocalServer):
+    """MatrixAI, measured through its Completions API."""
 
     def complete(self, prompt: Any, tokens: int, **more: Any) -> Any:
         # The bias keeps the special tokens of SmolLM2 and of the random models from ending an answer early. A greedy answer would
@@ -147,10 +140,6 @@ class Server:
     def peak_megabytes(self) -> int:
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return round(int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6)
-
-    def close(self) -> None:
-        self.process.terminate()
-        self.process.wait()
 
 
 def compare(arguments: argparse.Namespace, path: str) -> dict[str, Any]:

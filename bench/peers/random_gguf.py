@@ -6,6 +6,7 @@ layers of Qwen3-30B-A3B with a smaller vocabulary (qwen3moe).
 
 The tensors have the types that llama.cpp gives them in Q4_K_M. The weights of an F16 file are all zero and occupy no disk space, so it
 suits only plans. The tokenizer has one token for each byte. The script needs the packages gguf and numpy.
+`random_families.py` writes the shapes of newer families.
 """
 
 import importlib
@@ -39,6 +40,11 @@ OPTIONAL_KEYS = {"expert_count": "num_experts", "expert_used_count": "num_expert
 SCALES = {"Q4_K": (0, [2**-14, 2**-11]), "Q6_K": (208, [2**-17])}
 
 
+def has_more_bits(layer: int, layers: int) -> bool:
+    """Returns whether Q4_K_M stores this layer's value and down projections in Q6_K."""
+    return layer < layers // 8 or layer >= 7 * layers // 8 or (layer - layers // 8) % 3 == 2
+
+
 def tensors(shape: dict[str, int], architecture: str) -> Iterator[tuple[str, tuple[int, ...], str]]:
     """Yields each tensor's name, dimensions and type in Q4_K_M."""
     width, inner, layers = shape["hidden_size"], shape["intermediate_size"], shape["num_hidden_layers"]
@@ -46,8 +52,7 @@ def tensors(shape: dict[str, int], architecture: str) -> Iterator[tuple[str, tup
     queries, keys = head_width * shape["num_attention_heads"], head_width * shape["num_key_value_heads"]
     yield "token_embd", (shape["vocab_size"], width), "Q4_K"
     for layer in range(layers):
-        is_sensitive = layer < layers // 8 or layer >= 7 * layers // 8 or (layer - layers // 8) % 3 == 2
-        finer = "Q6_K" if is_sensitive else "Q4_K"
+        finer = "Q6_K" if has_more_bits(layer, layers) else "Q4_K"
         block: list[tuple[str, tuple[int, ...], str]] = [
             ("attn_norm", (width,), "F32"), ("attn_q", (queries, width), "Q4_K"), ("attn_k", (keys, width), "Q4_K"),
             ("attn_v", (keys, width), finer), ("attn_output", (width, queries), "Q4_K"), ("ffn_norm", (width,), "F32"),
@@ -67,10 +72,14 @@ def add_settings(writer: Any, shape: dict[str, int], architecture: str = "llama"
             writer.add_uint32(f"{architecture}.{key}", shape[entry])
     writer.add_float32(f"{architecture}.attention.layer_norm_rms_epsilon", epsilon_and_base[0])
     writer.add_float32(f"{architecture}.rope.freq_base", epsilon_and_base[1])
+    add_tokenizer(writer, shape["vocab_size"])
+
+
+def add_tokenizer(writer: Any, vocabulary: int) -> None:
     # Byte-level BPE writes the bytes that are not visible in Latin-1 as U+0100 and onwards.
     substitutes = iter(range(256, 512))
     tokens = [chr(byte if 33 <= byte <= 126 or (byte >= 161 and byte != 173) else next(substitutes)) for byte in range(256)]
-    tokens += ["<|end|>", "ab", *(f"[{index}]" for index in range(258, shape["vocab_size"]))]
+    tokens += ["<|end|>", "ab", *(f"[{index}]" for index in range(258, vocabulary))]
     writer.add_tokenizer_model("gpt2")
     writer.add_tokenizer_pre("gpt-2")
     writer.add_token_list(tokens)

@@ -1,10 +1,11 @@
 //! Measures the engine's speed on a GGUF file, and prints the tokens per second as one JSON object.
 //!
 //! ```text
-//! cargo run --release -p matrixai-inference --example speed -- FILE.gguf THREADS
+//! cargo run --release -p matrixai-inference --example speed -- FILE.gguf THREADS [RUNS]
 //! ```
 //!
 //! Each figure is the best of three runs, with greedy sampling and without prefix reuse or speculation.
+//! With `RUNS`, the program measures only the prefill and one shorter answer, that many times.
 
 use matrixai_inference::{
     EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Model, Sampling,
@@ -20,13 +21,17 @@ const RUNS: usize = 3;
 const PREFILL_TOKENS: usize = 512;
 const SHORT_PROMPT_TOKENS: usize = 16;
 const STREAMS: usize = 16;
+/// The length of the answer if `RUNS` is given. `bench/peers/family_speed.py` gives llama.cpp the same.
+const SHORT_ANSWER_TOKENS: u32 = 64;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 fn main() -> Outcome<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [path, threads] = &arguments[..] else {
-        return Err("usage: speed FILE.gguf THREADS".into());
+    let (path, threads, runs) = match &arguments[..] {
+        [path, threads] => (path, threads, None),
+        [path, threads, runs] => (path, threads, Some(runs.parse::<usize>()?)),
+        _ => return Err("usage: speed FILE.gguf THREADS [RUNS]".into()),
     };
     let (file, threads) = (WeightFile::map(Path::new(path))?, threads.parse()?);
     let model = Model::load(&gguf::decoder(&file)?, &[file])?;
@@ -41,14 +46,21 @@ fn main() -> Outcome<()> {
         InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), threads), limits)?
             .without_speculation();
     let [mut prefill, mut decode, mut streams] = [0.0f64; 3];
-    for _ in 0..RUNS {
+    let decoded = if runs.is_some() { SHORT_ANSWER_TOKENS } else { 128 };
+    for _ in 0..runs.unwrap_or(RUNS) {
         prefill = prefill.max(measure(&mut engine, 1, PREFILL_TOKENS, 0)?[0]);
-        decode = decode.max(measure(&mut engine, 1, SHORT_PROMPT_TOKENS, 128)?[1]);
-        streams = streams.max(measure(&mut engine, STREAMS, SHORT_PROMPT_TOKENS, 64)?[1]);
+        decode = decode.max(measure(&mut engine, 1, SHORT_PROMPT_TOKENS, decoded)?[1]);
+        if runs.is_none() {
+            streams = streams.max(measure(&mut engine, STREAMS, SHORT_PROMPT_TOKENS, 64)?[1]);
+        }
     }
+    let streams = match runs {
+        Some(_) => String::new(),
+        None => format!(r#""decode_16_streams": {streams:.1}, "#),
+    };
     writeln!(
         std::io::stdout(),
-        r#"{{"decode": {decode:.1}, "decode_16_streams": {streams:.1}, "prefill": {prefill:.1}, "threads": {threads}}}"#
+        r#"{{"decode": {decode:.1}, {streams}"prefill": {prefill:.1}, "threads": {threads}}}"#
     )?;
     Ok(())
 }
