@@ -24,6 +24,9 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 FINE_TUNE = f"--model {SMOLLM2} --data $GSM8K --batch 16"
 LLAMA_CPP = "python3 bench/peers/inference.py $MATRIXAI /usr/share/common-licenses/GPL-3"
 PEAK = "python3 bench/memory.py peak $MATRIXAI"
+SPEED_EXAMPLE = "cargo build --release -p matrixai-inference --example speed"
+FAMILIES = {"gemma3-4b": "Gemma 3 4B", "ministral3-3b": "Ministral 3 3B", "qwen3-vl-2b": "Qwen3-VL-2B", "qwen3.5-0.8b": "Qwen3.5-0.8B",
+            "qwen3.5-35b-a3b": "Qwen3.5-35B-A3B", "gemma4-e2b": "Gemma 4 E2B", "gemma4-26b-a4b": "Gemma 4 26B-A4B", "gpt-oss-20b": "gpt-oss-20b"}
 VM_RUNNER = "cargo build --release -p matrixai-vm --example measure"
 
 
@@ -51,6 +54,12 @@ def gguf(output: Output, file_format: str) -> dict[str, dict[str, float]]:
 def prefill_ratio(output: Output, file_format: str) -> float:
     """Compares one format's prefill with that of the format in which llama.cpp is fastest."""
     return float(gguf(output, file_format)["prefill"]["matrixai"] / max(one["prefill"]["llama.cpp"] for one in output.objects()))
+
+
+def family_figures(family: str, model: str) -> list[Figure]:
+    name = family.replace(".", "")
+    return [Figure(f"{name}-decode", f"Speed of one answer of {model}", lambda o: o.where(family=family)["decode"]["ratio"], digits=2, at_least=1.3),
+            Figure(f"{name}-prefill", f"Speed of prefill of {model}", lambda o: o.where(family=family)["prefill"]["ratio"], digits=2, at_least=1.6)]
 
 
 def gemm_ratios(output: Output, kernel: str) -> list[float]:
@@ -396,6 +405,14 @@ BENCHMARKS = [
         Figure("decode", "Speed of one answer of a 1.1B model", lambda o: gguf(o, "Q4_K_M")["decode"]["ratio"], digits=2, at_least=1.1),
         Figure("prefill", "Speed of that model's prefill in Q8_0", lambda o: prefill_ratio(o, "Q8_0"), digits=2, at_least=1.6),
     ]),
+    Benchmark("family-speed", "inference", f"{SPEED_EXAMPLE} && python3 bench/peers/family_speed.py $RELEASE/examples/speed",
+              ("compute/inference", "compute/model", "kernels", "bench/peers/family_shapes.py", "bench/peers/random_families.py"),
+              [figure for family, model in FAMILIES.items() for figure in family_figures(family, model)], reports_misses=True),
+    Benchmark("second-turn", "inference", "python3 bench/peers/second_turn.py $MATRIXAI", (*INFERENCE, "compute/model", "cli/texts"), [
+        Figure("time", "Time to the first token of a hybrid model's second turn on 8,000 tokens, relative to the first turn", itemgetter("ratio"),
+               digits=3, at_most=0.1, note=lambda o: f"{o['second']['cached_tokens']:,} of {o['second']['prompt_tokens']:,} tokens cached"),
+        Figure("answer", "Second answers that differ from a fresh server's", itemgetter("answers_differ"), at_most=0),
+    ], reports_misses=True),
     Benchmark("encoders", "inference", "python3 bench/peers/encoders.py $MATRIXAI", (*INFERENCE, "compute/model", "cli/texts"), [
         Figure("embeddings", "Largest difference of embeddings from sentence-transformers", lambda o: span(1e6 * one["gap"] for one in o.objects(kind="embedder")),
                "× 10⁻⁶", 1, at_most=10),
