@@ -413,6 +413,15 @@ BENCHMARKS = [
                digits=3, at_most=0.1, note=lambda o: f"{o['second']['cached_tokens']:,} of {o['second']['prompt_tokens']:,} tokens cached"),
         Figure("answer", "Second answers that differ from a fresh server's", itemgetter("answers_differ"), at_most=0),
     ], reports_misses=True),
+    Benchmark("families", "inference", "python3 bench/peers/decoders.py $MATRIXAI --converter $LLAMA_CPP_SOURCE",
+              (*INFERENCE, *TRAINING, "cli/texts", "bench/peers/families.py", "bench/peers/decoder_cases.py"), [
+        Figure("scores", "Largest relative error of any decoder's log probabilities, beside transformers", lambda o: 1e6 * o["largest_score_error"],
+               "× 10⁻⁶", 1, at_most=100, note=lambda o: f"{o['files']} files"),
+        Figure("losses", "The same for losses", lambda o: 1e6 * o["largest_loss_error"], "× 10⁻⁶", 1, at_most=100),
+        Figure("gradients", "The same for an adapter's gradients", lambda o: 1e6 * o["largest_gradient_error"], "× 10⁻⁶", 1, at_most=100),
+        Figure("bits", "Decoders whose bits depend on the batch or on recomputation", lambda o: o["files_with_other_bits"], at_most=0),
+        Figure("failures", "Decoders for which a command fails", lambda o: o["files_with_failures"], at_most=0),
+    ], reports_misses=True),
     Benchmark("encoders", "inference", "python3 bench/peers/encoders.py $MATRIXAI", (*INFERENCE, "compute/model", "cli/texts"), [
         Figure("embeddings", "Largest difference of embeddings from sentence-transformers", lambda o: span(1e6 * one["gap"] for one in o.objects(kind="embedder")),
                "× 10⁻⁶", 1, at_most=10),

@@ -1,15 +1,11 @@
-"""Checks the training and inference of every model family against transformers and peft.
+"""Defines a tiny model of every family of decoders, and records the results of transformers for the tests of matrixai-texts.
 
-    pip install torch transformers peft
-    python bench/peers/families.py target/release/matrixai
-
-Each model is tiny and has random weights, including those of its norms, and its sliding window is shorter than the texts. Each line of
-output gives one family's largest differences in nats, and the exit status is 1 if any of them exceeds the tolerance.
-
+    pip install torch transformers
     python bench/peers/families.py --expected cli/texts/tests/data/families.json
 
-This form writes the results of transformers for weights that follow a formula. The tests of matrixai-texts compare with that file.
-It also covers EXTENDED_FAMILIES, for which it records the tensors that transformers saves, and the log-probabilities of a text.
+The recorded models have weights that follow a formula. For FAMILIES, the file has the last logits of a text. For EXTENDED_FAMILIES, it has
+the tensors that transformers saves, and the log-probabilities of a text. decoders.py compares the program itself with transformers on the
+same families, with random weights.
 """
 
 import copy
@@ -19,17 +15,14 @@ import pathlib
 import subprocess
 import sys
 import tempfile
-import urllib.request
 from typing import Any
 
-import peft  # type: ignore
 import safetensors.torch  # type: ignore
 import tokenizers  # type: ignore
 import torch  # type: ignore
 import transformers  # type: ignore
 
-GAP_MAX = 5e-4
-STEPS, RATE, BATCH, TOKENS = 3, 1e-3, 2, 24
+TOKENS = 24
 EOS = "<|endoftext|>"
 TEXT = [(i * i + i // 3) % 11 for i in range(TOKENS)]
 SHAPE: dict[str, Any] = {
@@ -372,81 +365,6 @@ def gap(ours: list[float], theirs: list[float]) -> float:
     return float((torch.tensor(ours) - torch.tensor(theirs)).abs().max())
 
 
-def training_gap(
-    binary: pathlib.Path, home: pathlib.Path, options: str, model: Any, rows: Any
-) -> float:
-    """Trains on both sides, and compares each step's loss and the loss of the model that MatrixAI saved."""
-    line = f"train --here --tokens tokens.txt {options} --batch {BATCH} --steps {STEPS} --learning-rate {RATE}"
-    line += " --schedule constant --out out --output json"
-    done = subprocess.run(
-        [binary, *line.split()], cwd=home, capture_output=True, text=True, check=False
-    )
-    if done.returncode:
-        sys.exit(done.stderr)
-    loader = (
-        peft.AutoPeftModelForCausalLM
-        if (home / "out" / "adapter_config.json").exists()
-        else transformers.AutoModelForCausalLM
-    )
-    saved = loader.from_pretrained(str(home / "out")).float()
-    ours = [
-        *json.loads(done.stdout)["losses"],
-        -log_probabilities(saved, rows).mean().item(),
-    ]
-    adam, theirs = (
-        torch.optim.AdamW(
-            [weight for weight in model.parameters() if weight.requires_grad], lr=RATE
-        ),
-        [],
-    )
-    for _ in range(STEPS + 1):
-        adam.zero_grad()
-        loss = -log_probabilities(model, rows).mean()
-        loss.backward()
-        adam.step()
-        theirs.append(loss.item())
-    return gap(ours, theirs)
-
-
-def serving_gap(
-    binary: pathlib.Path, base: pathlib.Path, model: Any, rows: Any
-) -> float:
-    """Compares the log-probabilities of a prompt."""
-    command = [
-        str(binary),
-        "serve",
-        "--here",
-        "--model",
-        str(base),
-        "--listen",
-        "127.0.0.1:0",
-        "--output",
-        "json",
-    ]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
-        try:
-            address = first_json(server)
-            body = {
-                "model": address["models"][0],
-                "prompt": rows[0].tolist(),
-                "max_tokens": 0,
-                "echo": True,
-                "logprobs": 1,
-            }
-            request = urllib.request.Request(
-                f"{address['base_url']}/completions",
-                json.dumps(body).encode(),
-                {"Content-Type": "application/json"},
-            )
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
-                request, timeout=60
-            ) as response:
-                ours = json.load(response)["choices"][0]["logprobs"]["token_logprobs"]
-        finally:
-            server.terminate()
-    return gap(ours[1:], log_probabilities(model, rows)[0].tolist())
-
-
 def first_json(process: subprocess.Popen[str]) -> Any:
     """Reads a running process's output until it forms a JSON value, which may have several lines."""
     text = ""
@@ -459,60 +377,13 @@ def first_json(process: subprocess.Popen[str]) -> Any:
     sys.exit("the server stopped before it printed its address")
 
 
-def compare(
-    binary: pathlib.Path, home: pathlib.Path, family: dict[str, Any]
-) -> dict[str, float]:
-    base, ids = home / "base", torch.randint(1, 257, (BATCH * TOKENS + 1,))
-    (home / "tokens.txt").write_text("\n".join(map(str, ids.tolist())))
-    # With `--tokens`, each example starts with the last token of the previous one.
-    rows = ids.unfold(0, TOKENS + 1, TOKENS)
-    model = new_model(SHAPE | family | {"vocab_size": 257})
-    with torch.no_grad():
-        for name, weight in model.named_parameters():
-            weight.normal_(float("norm" in name), 0.2)
-    model.save_pretrained(base)
-    save_tokenizer(base)
-
-    def load() -> Any:
-        return transformers.AutoModelForCausalLM.from_pretrained(str(base))
-
-    settings = peft.LoraConfig(
-        task_type="CAUSAL_LM", r=4, target_modules="all-linear", init_lora_weights=False
-    )
-    adapted = peft.get_peft_model(load(), settings)
-    adapted.save_pretrained(str(home / "adapter"))
-    return {
-        "full": training_gap(binary, home, "--model base --method full", load(), rows),
-        "LoRA": training_gap(binary, home, "--adapter adapter", adapted, rows),
-        "serving": serving_gap(binary, base, model, rows),
-    }
-
-
 def main() -> None:
+    if len(sys.argv) != 3 or sys.argv[1] != "--expected":
+        sys.exit(__doc__)
     torch.manual_seed(1)
     transformers.logging.set_verbosity_error()
     transformers.logging.disable_progress_bar()
-    if len(sys.argv) == 3 and sys.argv[1] == "--expected":
-        write_expected(pathlib.Path(sys.argv[2]))
-        return
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    print(f"transformers {transformers.__version__}, peft {peft.__version__}")
-    agreed = True
-    for name, family in FAMILIES.items():
-        with tempfile.TemporaryDirectory() as home:
-            gaps = compare(
-                pathlib.Path(sys.argv[1]).resolve(), pathlib.Path(home), family
-            )
-        agrees = all(value <= GAP_MAX for value in gaps.values())
-        print(
-            "ok  " if agrees else "FAIL",
-            f"{name}:",
-            ", ".join(f"{what} within {value:.1e}" for what, value in gaps.items()),
-            flush=True,
-        )
-        agreed &= agrees
-    sys.exit(0 if agreed else 1)
+    write_expected(pathlib.Path(sys.argv[2]))
 
 
 if __name__ == "__main__":
