@@ -4,8 +4,11 @@
     cargo build --release -p matrixai-inference --example speed
     python3 bench/peers/family_speed.py target/release/examples/speed [FAMILY...] [--llama-bench PATH] [--threads N] [--repeats N]
 
-The script needs llama.cpp's `llama-bench`, the packages gguf and numpy, and 4 GB in the temporary folder. Each model has layers of the real
-sizes, but fewer of them, and a vocabulary that is reduced in proportion. Speeds are therefore higher than those of the whole model.
+The script needs the packages gguf and numpy, 4 GB in the temporary folder, and a `llama-bench` that is compiled for this CPU, as llama.cpp's
+default CMake build is. It refuses a generic build without vector instructions, which is many times slower.
+
+Each model has layers of the real sizes, but fewer of them, and a vocabulary that is reduced in proportion. Speeds are therefore higher than
+those of the whole model.
 
 The two programs take turns on the same file and threads. Each speed is the best of all runs, in tokens per second. MatrixAI's time includes
 greedy sampling, while llama.cpp does not sample. Each family prints one JSON object with the model's size and these entries:
@@ -19,6 +22,7 @@ The exit status is 1 if a ratio misses its target, and 2 if a program fails.
 import argparse
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -36,17 +40,26 @@ RUNS_PER_PROCESS = 2
 TARGETS = {"decode": 1.3, "prefill": 1.6}
 
 
-def json_output(*command: object) -> Any:
-    finished = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+def run(*command: object) -> subprocess.CompletedProcess[str]:
+    finished = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False)
     if finished.returncode:
-        raise RuntimeError(f"{command[0]} exited with status {finished.returncode}: {finished.stderr.strip()}")
-    return json.loads(finished.stdout)
+        raise RuntimeError(f"{command[0]} exited with status {finished.returncode}: {finished.stderr.strip()[-1000:]}")
+    return finished
+
+
+def check_peer(llama_bench: str, path: str) -> None:
+    """Fails unless llama.cpp repacks the file's weights. It does so for Q4_K and MXFP4 if it has kernels for AVX2 or ARM's dot product."""
+    log = run(llama_bench, "--model", path, "--threads", 1, "--n-prompt", 0, "--n-gen", 1, "--repetitions", 1, "--no-warmup",
+              "--n-gpu-layers", 0, "--verbose").stderr
+    if not re.search(r"(CPU_REPACK|AMX) model buffer", log):
+        raise RuntimeError(f"{llama_bench} does not use its fast kernels on this CPU. Compile llama.cpp here with its default CMake options.")
 
 
 def peer_speeds(llama_bench: str, path: str, threads: int) -> dict[str, Any]:
     # Flash attention is the default of llama.cpp's library and server, but not of every version of llama-bench.
-    prefill, decode = json_output(llama_bench, "--model", path, "--threads", threads, "--n-prompt", PREFILL_TOKENS, "--n-gen", DECODED_TOKENS,
-                                  "--repetitions", RUNS_PER_PROCESS, "--no-warmup", "--flash-attn", 1, "--n-gpu-layers", 0, "--output", "json")
+    finished = run(llama_bench, "--model", path, "--threads", threads, "--n-prompt", PREFILL_TOKENS, "--n-gen", DECODED_TOKENS,
+                   "--repetitions", RUNS_PER_PROCESS, "--no-warmup", "--flash-attn", 1, "--n-gpu-layers", 0, "--output", "json")
+    prefill, decode = json.loads(finished.stdout)
     return {"prefill": max(prefill["samples_ts"]), "decode": max(decode["samples_ts"]),
             "build": f"{prefill['build_commit']} ({prefill['backends']})"}
 
@@ -61,12 +74,13 @@ def compare(arguments: argparse.Namespace, family: str) -> dict[str, Any]:
         with open(path, "rb") as file:
             os.fsync(file)
         figures["file_mb"] = round(os.path.getsize(path) / 1e6)
+        check_peer(arguments.llama_bench, path)
         for _ in range(arguments.repeats):
-            ours.append(json_output(arguments.speed, path, arguments.threads, RUNS_PER_PROCESS))
+            ours.append(json.loads(run(arguments.speed, path, arguments.threads, RUNS_PER_PROCESS).stdout))
             peers.append(peer_speeds(arguments.llama_bench, path, arguments.threads))
     figures["llama.cpp_build"] = peers[0]["build"]
     for name in TARGETS:
-        own, other = (max(run[name] for run in runs) for runs in (ours, peers))
+        own, other = (max(turn[name] for turn in turns) for turns in (ours, peers))
         figures[name] = {"matrixai": round(own, 1), "llama.cpp": round(other, 1), "ratio": round(own / other, 3)}
     return figures
 

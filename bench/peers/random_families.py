@@ -22,7 +22,7 @@ from random_gguf import add_tokenizer, has_more_bits
 gguf, np = map(importlib.import_module, ["gguf", "numpy"])
 
 # For each type: the offset of a block's scale, and the standard deviation of its weights for random codes and a scale of 1.
-BLOCK_SCALES = {"Q4_K": (0, 258.0), "Q6_K": (208, 1366.0), "Q5_0": (0, 9.25), "Q8_0": (0, 73.5), "MXFP4": (0, 2.93)}
+BLOCK_SCALES = {"Q4_K": (0, 168.3), "Q6_K": (208, 1366.0), "Q5_0": (0, 9.25), "Q8_0": (0, 73.5), "MXFP4": (0, 2.93)}
 # llama.cpp uses these types for rows whose length is not a multiple of 256.
 FALLBACK_TYPES = {"Q4_K": "Q5_0", "Q6_K": "Q8_0"}
 # The size of a sublayer's output relative to the embedding.
@@ -104,7 +104,11 @@ def random_blocks(kind: str, blocks: int, block_bytes: int, target_deviation: fl
     if kind == "Q8_0":
         # A quantiser never writes the code -128.
         data[data == 0x80] = 0
-    # The second scale of Q4_K multiplies the minimums, and cancels the mean code of 7.5.
+    if kind == "Q4_K":
+        # Each sub-block gets a minimum equal to its scale. With a second factor of 7.5, the mean code, every sub-block has a mean of 0.
+        # Otherwise all matrices would amplify the same few directions, and the routers would favour some experts.
+        data[:, 8:12] = data[:, 4:8]
+        data[:, 12:16] = (data[:, 12:16] & 0x0F) * 0x11
     scales = np.array([scale, 7.5 * scale] if kind == "Q4_K" else [scale], np.float16).view(np.uint8)
     data[:, offset:offset + len(scales)] = scales
     if kind == "Q5_0":
