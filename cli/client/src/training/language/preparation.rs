@@ -170,8 +170,10 @@ impl LanguageJob {
             options: Default::default(),
         };
         // A LoRA spec is valid only with its base model's files, so it is validated later, once
-        // those are known.
-        language.validate().map_err(|error| Error::usage(error.to_string()))?;
+        // those are known. A spec of an extended decoder is never valid without LoRA.
+        if !language.decoder.is_extended() {
+            language.validate().map_err(|error| Error::usage(error.to_string()))?;
+        }
         language.lora = lora;
         language.options = TrainingOptions {
             precision,
