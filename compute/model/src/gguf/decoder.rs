@@ -57,11 +57,17 @@ pub fn decoder_of_parts(files: &[WeightFile]) -> Result<Decoder> {
     set_extensions(&contents, &mut decoder)?;
     layers::set_kinds(&contents, &mut decoder, &global)?;
     // Only an extension keeps a model from older workers, and this one changes no arithmetic.
-    if !decoder.is_extended() && !is_readable_by_older_workers(&contents)? {
-        decoder.features.extensions.nested = true;
-    }
+    let needs_extension = !decoder.is_extended() && !is_readable_by_older_workers(&contents)?;
+    decoder.features.extensions.nested = needs_extension || is_published_nested(&contents);
     validate(&decoder)?;
     Ok(decoder)
+}
+
+/// Returns whether adapters get the names of a multimodal model. GGUF does not record whether its source
+/// was one, but every published model of these families is. The older architectures keep their names.
+fn is_published_nested(contents: &GgufContents<'_>) -> bool {
+    contents.architecture.family.multimodal_type.is_some()
+        && !OLDER_ARCHITECTURES.contains(&contents.architecture.gguf.name)
 }
 
 /// Returns whether workers before rules version 7 can list the file's tensors.

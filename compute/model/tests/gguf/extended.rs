@@ -94,7 +94,9 @@ fn model(architecture: &str) -> GgufWriter {
 
 #[test]
 fn every_architecture_gives_its_decoder_and_has_all_its_tensors() {
-    for (architecture, decoder) in models() {
+    for (architecture, mut decoder) in models() {
+        // An adapter must load onto the published model, which is multimodal except for gpt-oss.
+        decoder.features.extensions.nested = architecture != "gpt-oss";
         assert_eq!(load(&file(architecture, &decoder).finish().into()).unwrap(), decoder);
     }
 }

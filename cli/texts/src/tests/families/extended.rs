@@ -96,7 +96,7 @@ fn a_gguf_file_gives_the_decoder_of_the_config() {
         let file = gguf::random_model(architecture.name, &decoder, WeightFormat::F32, 1).unwrap();
         let mut read = gguf::decoder(&file.finish().into()).unwrap();
         let features = &mut decoder.features;
-        (features.norm_offset, features.extensions.nested) = (false, false);
+        (features.norm_offset, features.extensions.nested) = (false, own.multimodal_type.is_some());
         for mixer in &mut features.extensions.mixers {
             if let Mixer::DeltaNet(net) = mixer {
                 net.is_converted = true;
