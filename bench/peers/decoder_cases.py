@@ -45,8 +45,19 @@ class Case:
         return "num_experts" in self.text or "num_local_experts" in self.text
 
     @property
+    def is_quantised(self) -> bool:
+        return "quantization_config" in self.entries
+
+    @property
     def has_extended_layers(self) -> bool:
         return bool(self.text["model_type"].startswith(("qwen3_5", "gemma4")))
+
+    @property
+    def keeps_names_in_gguf(self) -> bool:
+        """Returns whether an adapter of the GGUF file has this model's names. GGUF does not record whether its source was multimodal."""
+        if "text_config" in self.entries:
+            return bool(self.entries["model_type"] != "gemma3")
+        return not self.has_extended_layers and self.entries["model_type"] != "ministral3"
 
     @property
     def tokens(self) -> int:
@@ -81,6 +92,8 @@ def all_cases() -> dict[str, Case]:
             "eos_token_id": 0, "attn_pdrop": 0.0, "embd_pdrop": 0.0, "resid_pdrop": 0.0}
     mixtures = {mixture["model_type"]: mixture for mixture in experts.MIXTURES.values()}
     cases = {"gpt2": Case(gpt2)} | {name: new_case(family) for name, family in (families.FAMILIES | mixtures | extended).items()}
+    # Each row of an expert's matrices has several blocks of 32 weights.
+    cases["gpt_oss in MXFP4"] = new_case(extended["gpt_oss in MXFP4"], hidden_size=64, intermediate_size=96)
     cases["gemma4 E2B"] = new_case(families.GEMMA4_E2B)
     for name, text in [("gemma4 31B", families.GEMMA4_31B), ("gemma4 26B-A4B", families.GEMMA4_26B)]:
         cases[f"{name} nested"] = new_case(families.nested("gemma4", text, extended["gemma4 E2B nested"]["vision_config"]))
@@ -100,7 +113,9 @@ def random_weight(case: Case, name: str, shape: Any) -> Any:
     if name.endswith(("q_norm.weight", "k_norm.weight")) and case.text["model_type"] == "gemma4_text":
         # Gemma 4 does not scale its scores, so these weights keep the softmax from saturating.
         return torch.normal(1.0, 0.2, shape) * shape[0] ** -0.25
-    return torch.normal(float(any(part in name for part in ("norm", "scal", "ln_"))), 0.2, shape)
+    # These families add 1 to the weights of their norms.
+    has_offset = case.text["model_type"].startswith(("gemma3", "qwen3_5")) and "linear_attn" not in name
+    return torch.normal(float(not has_offset and any(part in name for part in ("norm", "scal", "ln_"))), 0.2, shape)
 
 
 def quantise_experts(weights: dict[str, Any]) -> dict[str, Any]:
@@ -112,6 +127,19 @@ def quantise_experts(weights: dict[str, Any]) -> dict[str, Any]:
         scales = stored[f"{name}_scales"] = torch.randint(122, 125, (count, outputs, inputs // 32), dtype=torch.uint8)
         weights[name] = transformers.integrations.convert_moe_packed_tensors(blocks, scales, dtype=torch.float32).contiguous()
     return stored
+
+
+def round_expert_inputs(model: Any) -> None:
+    """Makes gpt-oss's experts round their inputs to 8 bits, as every product with quantised weights does (docs/design/protocol.md)."""
+    def rounded(values: Any) -> Any:
+        groups = values.unflatten(-1, (-1, 32))
+        largest = groups.abs().amax(-1, keepdim=True)
+        return ((groups * (127 / largest)).round() * (largest / 127)).flatten(-2)
+
+    for layer in model.model.layers:
+        module = layer.mlp.experts
+        module.register_forward_pre_hook(lambda _, inputs: (rounded(inputs[0]), *inputs[1:]))
+        module._apply_gate = lambda values, gate=module._apply_gate: rounded(gate(values))
 
 
 def prediction_tensors(case: Case, weights: dict[str, Any]) -> dict[str, Any]:
@@ -148,13 +176,15 @@ def save_checkpoint(case: Case, directory: pathlib.Path) -> Any:
     file, config = directory / "model.safetensors", json.loads((directory / "config.json").read_text())
     weights = {name: random_weight(case, name, tensor.shape).to(tensor.dtype) for name, tensor in sorted(safetensors.load_file(file).items())}
     stored = weights
-    if "quantization_config" in case.entries:
+    if case.is_quantised:
         # Without a GPU, transformers would round the experts to bf16, so it loads their values in f32 instead.
         stored, config["quantization_config"] = quantise_experts(weights), case.entries["quantization_config"]
     if case.text["model_type"].startswith("qwen3_5"):
         stored, config.get("text_config", config)["mtp_num_hidden_layers"] = weights | prediction_tensors(case, weights), 1
     safetensors.save_file(weights, file, {"format": "pt"})
     loaded = load(type(model), directory)
+    if case.is_quantised:
+        round_expert_inputs(loaded)
     # The loaded model may map the file, so it is replaced instead of being overwritten.
     file.unlink()
     safetensors.save_file(stored, file, {"format": "pt"})
@@ -162,16 +192,22 @@ def save_checkpoint(case: Case, directory: pathlib.Path) -> Any:
     return loaded
 
 
-def add_published_entries(case: Case, directory: pathlib.Path) -> None:
-    """Adds the entries that older converters read from Gemma 4's published configs, and that transformers now saves in another form."""
+def add_older_entries(case: Case, directory: pathlib.Path) -> None:
+    """Adds the entries that older converters read, and that transformers now saves in another form."""
     config = json.loads((directory / "config.json").read_text())
-    config.get("text_config", config).update({name: case.text[name] for name in ("global_head_dim", "num_global_key_value_heads") if name in case.text})
+    text, names = config.get("text_config", config), ("full_attention_interval", "global_head_dim", "num_global_key_value_heads")
+    text.update({name: case.text[name] for name in names if name in case.text})
+    if case.text["model_type"] == "phi3":
+        text.update(rope_scaling=text["rope_parameters"], partial_rotary_factor=case.text["partial_rotary_factor"])
+    elif case.text.get("rope_scaling") == families.LLAMA3:
+        text["original_max_position_embeddings"] = families.LLAMA3["original_max_position_embeddings"]
     (directory / "config.json").write_text(json.dumps(config))
 
 
 def with_random_adapter(case: Case, model: Any) -> Any:
     """Returns a copy of the model with a nonzero adapter on every target that MatrixAI supports."""
-    targets: Any = ATTENTION_TARGETS + ([] if case.has_experts else OTHER_TARGETS)
+    modules = {name.rpartition(".")[2] for name, _ in model.get_decoder().named_modules()}
+    targets: Any = [name for name in ATTENTION_TARGETS + ([] if case.has_experts else OTHER_TARGETS) if name in modules]
     if case.entries["model_type"] == "gemma4":
         # peft cannot adapt the clipped linear layers of Gemma 4's towers. The towers of other models get adapters, which text never reaches.
         targets = rf".*language_model.*\.({'|'.join(targets)})"

@@ -94,8 +94,10 @@ class Program:
         step = f"--here --device cpu {options} --adapter {adapter} --steps 1 --learning-rate 1 --schedule constant --weight-decay 0 --betas 0,0"
 
         def run(more: str) -> tuple[Any, dict[str, Any]]:
-            result = self.train(f"{step} {more}", "step")
-            return result, {name: start[name] - weight for name, weight in self.adapter("step").items()}
+            result, trained = self.train(f"{step} {more}", "step"), self.adapter("step")
+            if renamed := trained.keys() - start.keys():
+                raise ProgramError(f"the trained adapter has new names, such as {min(renamed)}")
+            return result, {name: start[name] - weight for name, weight in trained.items()}
 
         def solved(update: Any) -> Any:
             return ADAM_EPSILON * update / (1 - update.abs())

@@ -16,6 +16,8 @@ log-probabilities, and the largest of any tensor, in the Euclidean norm, for gra
     same_bits_in_batches  whether batches of 1 and of 16 give the same bits
     same_bits_recomputed  whether `--recompute` gives the same bits
 
+Products with MXFP4 weights round their inputs to 8 bits. For that model, the reference rounds them too, and the median token counts.
+
 With `--converter`, each model is also converted to GGUF by that checkout of llama.cpp, and `not_converted` reports a model that the converter
 refuses. The exit status is 1 if an error exceeds 1e-4, a bit differs or a command of MatrixAI fails.
 """
@@ -37,7 +39,7 @@ from decoder_cases import (
     GGUF_SETTINGS,
     VOCABULARY,
     Case,
-    add_published_entries,
+    add_older_entries,
     all_cases,
     load,
     save_checkpoint,
@@ -98,20 +100,31 @@ class Comparison:
         self.rows = ids.unfold(0, case.tokens + 1, case.tokens)
         self.trained_rows = self.rows[:TRAINED_ROWS]
 
+    def score_error(self, ours: Any, theirs: Any) -> float:
+        """With quantised weights, the last bit of a sum can change how an activation is rounded, so the median token counts."""
+        if self.case.is_quantised:
+            return largest([(ours / torch.as_tensor(theirs) - 1).abs().median().item()])
+        return relative_error(ours, theirs)
+
     def serving(self, base: str) -> Figures:
         with self.program.serve(f"--model {base} --batch 1 --threads 1") as server:
             alone = server.scores(self.rows)
-            yield "scores", relative_error(alone, scores(self.model, self.rows))
-            decoded, text, expected = server.greedy_scores(self.rows[0], DECODED_TOKENS), self.rows[:1], []
+            yield "scores", self.score_error(alone, scores(self.model, self.rows))
+            # In a long prompt, some activation is likely to be rounded differently, which would affect all decoded tokens.
+            text = self.rows[:1, :DECODED_TOKENS] if self.case.is_quantised else self.rows[:1]
+            decoded, expected = server.greedy_scores(text[0], DECODED_TOKENS), []
         with torch.no_grad():
             for _ in decoded:
                 best = self.model(input_ids=text).logits[:, -1:].log_softmax(-1).max(-1)
                 text = torch.cat([text, best.indices], 1)
                 expected.append(best.values.item())
-        yield "decoding", relative_error(decoded, expected)
-        with self.program.serve(f"--model {base} --batch {SERVED_ROWS} --adapter adapter") as server:
+        yield "decoding", self.score_error(decoded, expected)
+        with self.program.serve(f"--model {base} --batch {SERVED_ROWS}") as server:
             yield "same_bits_in_batches", torch.equal(alone, server.scores(self.rows))
-            yield "adapter_scores", relative_error(server.scores(self.trained_rows, 1), scores(self.adapted, self.trained_rows))
+
+    def serving_adapter(self, base: str) -> Figures:
+        with self.program.serve(f"--model {base} --adapter adapter") as server:
+            yield "adapter_scores", self.score_error(server.scores(self.trained_rows, 1), scores(self.adapted, self.trained_rows))
 
     def training(self, base: str) -> Figures:
         loss, gradient, same_bits = self.program.gradient(f"--model {base} {TOKEN_FILE}", "adapter")
@@ -150,7 +163,7 @@ class Comparison:
         loaded = peft.PeftModel.from_pretrained(copy.deepcopy(self.model), self.home / "exported")
         wanted = {name.replace(".default", "") for name, _ in loaded.named_parameters() if "lora_" in name}
         if differing := wanted ^ self.program.adapter("exported").keys():
-            raise ProgramError(f"peft misses or does not expect {sorted(differing)}")
+            raise ProgramError(f"peft misses or does not expect {len(differing)} tensors, such as {min(differing)}")
         yield "exported", relative_error(ours, scores(loaded, self.trained_rows))
         if base == "base":
             self.program.train("--adapter exported --merge", "merged")
@@ -176,7 +189,10 @@ class Comparison:
     def figures(self, base: str) -> dict[str, Any]:
         """Runs every check that applies. A check that fails does not stop the others."""
         case, checks = self.case, [self.serving]
-        if not case.has_experts:
+        shares_adapters = base == "base" or case.keeps_names_in_gguf
+        if shares_adapters:
+            checks.append(self.serving_adapter)
+        if shares_adapters and not case.has_experts:
             checks += [self.training, self.export] + [self.preferences] * case.has_extended_layers
             if base == "base" and case.entries["model_type"] in {"gpt2", *(family["model_type"] for family in families.FAMILIES.values())}:
                 checks.append(self.full_training)
@@ -211,7 +227,7 @@ def compare(binary: pathlib.Path, case: Case, converters: dict[str, Converter]) 
         return
     with tempfile.TemporaryDirectory() as home:
         comparison = Comparison(binary, pathlib.Path(home), case.with_text(GGUF_SETTINGS.get(case.text["model_type"], {})))
-        add_published_entries(case, pathlib.Path(home, "base"))
+        add_older_entries(case, pathlib.Path(home, "base"))
         for index, (name, convert) in enumerate(converters.items()):
             file, origin = pathlib.Path(home, f"model{index}.gguf"), {"format": "gguf", "converter": name}
             try:

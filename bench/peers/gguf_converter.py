@@ -14,11 +14,14 @@ import sys
 from typing import Any
 
 
-def accept_tiny_tokenizers(text_model: Any) -> None:
+def accept_tiny_models(text_model: Any) -> None:
     initialise = text_model.__init__
 
     def patched(model: Any, *arguments: Any, **options: Any) -> None:
         initialise(model, *arguments, **options)
+        # The installed transformers drops some entries of config.json that older converters read.
+        config = json.loads((model.dir_model / "config.json").read_text())
+        model.hparams = config.get("text_config", config) | model.hparams
         model.get_vocab_base_pre = lambda _: "gpt-2"
         model.set_vocab = model._set_vocab_gpt2
 
@@ -31,7 +34,7 @@ def main() -> None:
     # The checkout's own version of the package `gguf` must come before an installed one.
     sys.path[:0] = [sys.argv[1], str(pathlib.Path(sys.argv[1], "gguf-py"))]
     converter = importlib.import_module("convert_hf_to_gguf")
-    accept_tiny_tokenizers(importlib.import_module("conversion.base").TextModel)
+    accept_tiny_models(importlib.import_module("conversion.base").TextModel)
     logging.disable(logging.WARNING)
     for line in sys.stdin:
         sys.argv[1:], failure = json.loads(line), None
