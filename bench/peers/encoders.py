@@ -115,7 +115,7 @@ def write_expected(path: pathlib.Path) -> None:
         model_class = getattr(transformers, class_name)
         model = model_class(model_class.config_class(**TINY)).eval()
         with torch.no_grad():
-            for name, weight in model.named_parameters():
+            for name, weight in model.named_parameters(remove_duplicate=False):
                 seed, index = sum(place * byte for place, byte in enumerate(name.encode())), torch.arange(weight.numel())
                 values = ((31 * index * index + 17 * index + seed) % 1009 - 504) / 1024 + name.endswith("LayerNorm.weight")
                 weight.copy_(values.reshape(weight.shape))
@@ -125,7 +125,7 @@ def write_expected(path: pathlib.Path) -> None:
                 output = model(ids).logits[0]
             else:
                 output = model.base_model(ids).last_hidden_state[0].mean(0)
-        tensors = {name: list(weight.shape) for name, weight in model.named_parameters()}
+        tensors = {name: list(weight.shape) for name, weight in model.named_parameters(remove_duplicate=False)}
         lines.append(f"{json.dumps(class_name)}: {json.dumps({'output': [round(x, 7) for x in output.tolist()], 'tensors': tensors})}")
     path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 

@@ -7,7 +7,8 @@ use crate::{
     tokenizer::{CONFIG, ModelTextFiles, TOKENIZER_CONFIG, failed, parse_tokenizer},
 };
 use matrixai_model::encoder::{
-    EncoderConfig, EncoderFeatures, EncoderLayout, Pooling, RELATIVE_BUCKETS, ScoreActivation,
+    ENCODER_TYPES, EncoderConfig, EncoderFeatures, EncoderLayout, Pooling, RELATIVE_BUCKETS,
+    ScoreActivation,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,14 +19,6 @@ pub const MODULES: &str = "modules.json";
 pub const SENTENCE_CONFIG: &str = "sentence_bert_config.json";
 /// The settings of `SentenceTransformer.encode`, such as its default prompt.
 pub const ENCODE_CONFIG: &str = "config_sentence_transformers.json";
-
-/// The supported values of `model_type`, each with its differences from BERT.
-pub(crate) const ENCODER_TYPES: [(&str, EncoderFeatures); 4] = [
-    ("bert", EncoderFeatures::BERT),
-    ("mpnet", EncoderFeatures::MPNET),
-    ("roberta", EncoderFeatures::ROBERTA),
-    ("xlm-roberta", EncoderFeatures::ROBERTA),
-];
 
 /// The tokenizer of an embedding model or a cross-encoder.
 #[derive(Debug)]

@@ -17,6 +17,7 @@
 
 mod backend;
 mod cache_layout;
+mod checkpoints;
 mod cpu;
 mod cpu_attention;
 mod cpu_bidirectional;

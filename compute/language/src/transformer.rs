@@ -17,6 +17,7 @@ macro_rules! with_pass {
 }
 
 mod attention;
+mod buffers;
 mod costs;
 mod cpu;
 mod extended;

@@ -3,6 +3,14 @@
 
 use crate::error::ModelLoadError;
 
+/// The supported values of `model_type`, each with its differences from BERT.
+pub const ENCODER_TYPES: [(&str, EncoderFeatures); 4] = [
+    ("bert", EncoderFeatures::BERT),
+    ("mpnet", EncoderFeatures::MPNET),
+    ("roberta", EncoderFeatures::ROBERTA),
+    ("xlm-roberta", EncoderFeatures::ROBERTA),
+];
+
 const VOCABULARY_MAX: u32 = 1 << 20;
 const POSITIONS_MAX: u32 = 1 << 16;
 const TOKEN_TYPES_MAX: u32 = 256;

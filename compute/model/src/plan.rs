@@ -2,125 +2,22 @@
 
 mod builder;
 mod extended;
+mod parts;
+mod sublayer;
 
 pub use extended::{
-    DeltaTensors, EmbeddingGate, ExtendedAttention, ExtendedMixer, HeadOrder, LayerEnding,
-    PerLayerEmbedding, SharedKeys, StreamLayout,
+    DeltaTensors, EmbeddingGate, ExtendedAttention, ExtendedMixer, LayerEnding, PerLayerEmbedding,
+    SharedKeys, StreamLayout,
 };
+pub use parts::{Adapter, HeadOrder, Initialiser, Linear, Norm, TensorId, TensorInfo, fraction};
+pub use sublayer::{DenseBranch, Mixture, Sublayer};
 
 use builder::PlanBuilder;
 use matrixai_kernels::exact::Activation;
-use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Lora, TrainingOptions};
+use matrixai_protocol::language::{Decoder, Family, LanguageSpec, Lora, TrainingOptions};
 use std::ops::Range;
 
 pub const HEAD_NAME: &str = "lm_head.weight";
-
-/// The way in which a tensor is initialised before the first training step.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Initialiser {
-    /// The tensor's initial values are loaded from a weight file.
-    Loaded,
-    /// The values are sampled from ½N(+2s, s²) + ½N(−2s, s²), where s is `deviation`.
-    Mixture {
-        deviation: f32,
-    },
-    /// The tensor's initial values are sampled uniformly within ± `bound`.
-    Uniform {
-        bound: f32,
-    },
-    Constant(f32),
-}
-
-/// A tensor's name, shape, initialisation and range among the trainable parameters.
-#[derive(Debug, Clone, PartialEq)]
-pub struct TensorInfo {
-    pub name: String,
-    pub shape: Vec<usize>,
-    pub range: Range<usize>,
-    pub initialiser: Initialiser,
-}
-
-/// An index into [`Plan::tensors`].
-pub type TensorId = usize;
-
-/// A linear layer, `y = x · W + b`.
-#[derive(Debug, Clone, Copy)]
-pub struct Linear {
-    pub weight: TensorId,
-    pub bias: Option<TensorId>,
-    pub adapter: Option<Adapter>,
-    pub inputs: usize,
-    pub outputs: usize,
-    /// Whether W is stored as inputs × outputs, as in GPT-2's blocks.
-    pub is_input_major: bool,
-}
-
-/// A LoRA adapter. A is rank × inputs and B is outputs × rank, regardless of how W is stored.
-#[derive(Debug, Clone, Copy)]
-pub struct Adapter {
-    pub a: TensorId,
-    pub b: TensorId,
-    pub rank: usize,
-    /// The LoRA adapter's scale, α / rank.
-    pub scale: f32,
-    /// The base model's order of heads, if it differs from the adapter's.
-    pub order: Option<HeadOrder>,
-}
-
-/// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise.
-#[derive(Debug, Clone, Copy)]
-pub struct Norm {
-    pub weight: TensorId,
-    pub bias: Option<TensorId>,
-    pub epsilon: f32,
-    /// Whether the norm multiplies by 1 + w, rounded to f32, instead of its weight w.
-    pub has_offset: bool,
-}
-
-/// The attention or feed-forward sublayer of a block: a norm, the input projections that read its
-/// output, and an output projection into the residual stream.
-#[derive(Debug, Clone)]
-pub struct Sublayer {
-    pub norm: Norm,
-    pub input_projections: Vec<Linear>,
-    /// The norms of each head's query and key, which precede RoPE. A `mixer` has its own.
-    pub head_norms: Option<[Norm; 2]>,
-    pub output_projection: Linear,
-    /// The norm between the output projection and the residual stream.
-    pub output_norm: Option<Norm>,
-    /// Whether the sublayer mixes tokens, by attention or by a Gated DeltaNet.
-    pub is_attention: bool,
-    /// The mixture that the sublayer is. The projections above are then those of its dense branch, and
-    /// are unused if it has none.
-    pub mixture: Option<Mixture>,
-    /// The token mixer, in a decoder that has extended layers.
-    pub mixer: Option<ExtendedMixer>,
-    pub ending: LayerEnding,
-}
-
-/// The tensors of a mixture of experts.
-#[derive(Debug, Clone)]
-pub struct Mixture {
-    /// The matrix that gives each expert a logit.
-    pub router: TensorId,
-    pub router_bias: Option<TensorId>,
-    /// The router's own norm of the residual stream, whose output is divided by √width.
-    pub router_norm: Option<Norm>,
-    /// The factor of each expert's share.
-    pub share_factors: Option<TensorId>,
-    /// The tensors of each expert, from which [`crate::experts::ExpertWeights`] are assembled.
-    pub experts: Vec<Vec<TensorId>>,
-    pub dense: Option<DenseBranch>,
-}
-
-/// The way in which a network that every token passes joins the output of a mixture's experts.
-#[derive(Debug, Clone, Copy)]
-pub enum DenseBranch {
-    /// The network reads the experts' input, and its output is multiplied by the sigmoid of this projection.
-    Gated(Linear),
-    /// These are the norms of the network's input, of its output, and of the experts' output.
-    Normalised([Norm; 3]),
-}
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -140,85 +37,6 @@ pub struct Plan {
     pub norm: Norm,
     pub head: Linear,
     pub options: TrainingOptions,
-}
-
-/// Converts a hyperparameter from units of 10⁻¹² to a floating-point number.
-pub fn fraction(e12: u64) -> f64 {
-    e12 as f64 / E12 as f64
-}
-
-impl Initialiser {
-    fn with_mean_square(square: f32) -> Self {
-        Self::Mixture { deviation: (square / 5.0).sqrt() }
-    }
-}
-
-impl Linear {
-    /// Describes a matrix of outputs × inputs without a bias or an adapter.
-    const fn plain(weight: TensorId, inputs: usize, outputs: usize) -> Self {
-        Self { weight, bias: None, adapter: None, inputs, outputs, is_input_major: false }
-    }
-}
-
-impl Mixture {
-    /// Iterates over the tensors that choose the experts and their shares.
-    pub fn router_tensors(&self) -> impl Iterator<Item = TensorId> {
-        let norm = self.router_norm.map(|norm| norm.weight);
-        [Some(self.router), self.router_bias, norm, self.share_factors].into_iter().flatten()
-    }
-}
-
-impl Sublayer {
-    /// Iterates over the norms of the sublayer's input, of plain attention's heads, and of its output.
-    pub fn norms(&self) -> impl Iterator<Item = Norm> {
-        [self.norm].into_iter().chain(self.head_norms.into_iter().flatten()).chain(self.output_norm)
-    }
-
-    /// Iterates over the sublayer's tensors, including its adapters.
-    pub fn tensors(&self) -> impl Iterator<Item = TensorId> {
-        let routed = self
-            .mixture
-            .iter()
-            .flat_map(|of| of.experts.iter().flatten().copied().chain(of.router_tensors()));
-        self.unrouted_tensors().chain(routed)
-    }
-
-    /// Iterates over the sublayer's tensors, apart from those of a router and its experts.
-    pub fn unrouted_tensors(&self) -> impl Iterator<Item = TensorId> {
-        let linears = self.input_projections.iter().chain([&self.output_projection]);
-        let of_linears = linears.filter(|_| self.has_projections()).flat_map(|linear| {
-            let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
-            [linear.weight].into_iter().chain(linear.bias).chain(adapter)
-        });
-        let of_norms = self.norms().flat_map(|norm| [norm.weight].into_iter().chain(norm.bias));
-        let of_branch = match self.mixture.as_ref().and_then(|of| of.dense) {
-            Some(DenseBranch::Gated(gate)) => vec![gate.weight],
-            Some(DenseBranch::Normalised(norms)) => norms.map(|norm| norm.weight).into(),
-            None => Vec::new(),
-        };
-        let of_mixer = self.mixer.iter().flat_map(ExtendedMixer::tensors);
-        of_linears.chain(of_norms).chain(of_branch).chain(of_mixer).chain(self.ending.tensors())
-    }
-
-    /// Returns whether every token passes the sublayer's input and output projections.
-    pub fn has_projections(&self) -> bool {
-        self.mixture.as_ref().is_none_or(|mixture| mixture.dense.is_some())
-    }
-
-    /// Returns the channel that the sublayer reads or writes. It has at most one.
-    pub fn channel(&self) -> Option<usize> {
-        match self.mixer {
-            Some(ExtendedMixer::Attention(attention)) => attention
-                .shared
-                .map(|(SharedKeys::Reads(channel) | SharedKeys::Writes(channel))| channel),
-            _ => self.ending.embedding.map(|gate| gate.channel),
-        }
-    }
-
-    /// Returns the total output width of the sublayer's input projections.
-    pub fn projected_width(&self) -> usize {
-        self.input_projections.iter().map(|entry| entry.outputs).sum()
-    }
 }
 
 impl Plan {
@@ -322,6 +140,14 @@ impl Plan {
             stages[id] = self.sublayers.len();
         }
         stages
+    }
+
+    /// Returns the widths of the parts of the rows that pass between stages.
+    #[must_use]
+    pub fn stream(&self) -> StreamLayout {
+        StreamLayout {
+            widths: [self.width()].into_iter().chain(self.channels.iter().copied()).collect(),
+        }
     }
 
     pub const fn width(&self) -> usize {

@@ -18,6 +18,7 @@ mod perceptron;
 mod question;
 mod rounds;
 mod steps;
+mod stream;
 mod tensors;
 
 use crate::{

@@ -37,6 +37,8 @@ macro_rules! registers {
     }};
 }
 
+#[cfg(target_arch = "x86_64")]
+mod amx_support;
 #[cfg(target_arch = "aarch64")]
 pub(super) mod neon;
 pub(super) mod portable;
@@ -76,7 +78,7 @@ impl InstructionSet {
         let avx512 = avx2 && is_x86_feature_detected!("avx512f");
         let all = [
             #[cfg(target_arch = "x86_64")]
-            (Detected::Avx512Amx, avx512 && super::stored::amx::is_available()),
+            (Detected::Avx512Amx, avx512 && amx_support::is_available()),
             #[cfg(target_arch = "x86_64")]
             (Detected::Avx512Vnni, avx512 && is_x86_feature_detected!("avx512vnni")),
             #[cfg(target_arch = "x86_64")]

@@ -11,7 +11,7 @@ pub(super) const LOGIT_CAP: &str = "final_logit_softcapping";
 pub(super) const QUANTISATION: &str = "quantization_config";
 
 fn encoder_types() -> String {
-    crate::encoder::ENCODER_TYPES.map(|(name, _)| name).join(", ")
+    matrixai_model::encoder::ENCODER_TYPES.map(|(name, _)| name).join(", ")
 }
 
 /// Refuses the kinds of model that are not supported, by the entries that reveal them.

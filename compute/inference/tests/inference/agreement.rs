@@ -94,8 +94,8 @@ fn check_against_training(decoder: &Decoder) {
 
 pub(crate) fn check_in_precision(base: &WeightFile, decoder: &Decoder, precision: Precision) {
     let loras = [lora(3, &decoder.projections()), lora(16, &[Projection::Up])];
-    // Only a training with an adapter can be in int8.
-    let second = (precision == Precision::Int8).then_some(&loras[0]);
+    // Only a training with an adapter can be in int8, or have extended layers.
+    let second = (precision == Precision::Int8 || decoder.is_extended()).then_some(&loras[0]);
     let variants = [Some(&loras[0]), second, Some(&loras[1])];
     let model = Model::load(decoder, std::slice::from_ref(base)).unwrap();
     let mut model = model.with_precision(precision);

@@ -1,6 +1,9 @@
 //! The interface between the passes and the extended layers, whose own parameters are frozen.
 
-use super::{layers::Normalised, micro_batch::MicroBatch};
+use super::{
+    buffers::{Columns, Normalised},
+    micro_batch::MicroBatch,
+};
 use matrixai_kernels::{Stopped, exact::Floats};
 use matrixai_model::plan::{ExtendedMixer, LayerEnding};
 
@@ -70,11 +73,7 @@ pub(super) trait ExtendedLayers<B> {
     ) -> Result<(), Stopped>;
 
     /// Applies the soft cap to logits.
-    fn cap_logits(
-        &mut self,
-        cap: f32,
-        logits: (&mut B, super::layers::Columns),
-    ) -> Result<(), Stopped>;
+    fn cap_logits(&mut self, cap: f32, logits: (&mut B, Columns)) -> Result<(), Stopped>;
 }
 
 impl Channels {

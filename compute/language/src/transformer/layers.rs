@@ -1,24 +1,12 @@
 //! The interface between the forward and backward passes and the device that holds their tensors.
 //! Every operation covers all rows of a micro-batch, and gives the same bits on every device.
 
+pub(super) use super::buffers::{Columns, Normalised};
+
 use super::{extended::ExtendedLayers, micro_batch::MicroBatch};
 use matrixai_kernels::{Stopped, exact::Activation};
 use matrixai_model::plan::{Linear, Norm};
-use std::{fmt::Debug, ops::Range};
-
-/// Some columns of a buffer whose rows have `pitch` values.
-#[derive(Debug, Clone)]
-pub(super) struct Columns {
-    pub(super) pitch: usize,
-    pub(super) range: Range<usize>,
-}
-
-/// The normalised vectors before a norm's weight and bias, and their scale factors.
-#[derive(Debug, Default)]
-pub(super) struct Normalised<B> {
-    pub(super) unit: B,
-    pub(super) factors: B,
-}
+use std::fmt::Debug;
 
 /// A model's parameters, their gradients, and the operations on them.
 ///
@@ -189,11 +177,4 @@ pub(super) trait Layers {
 
     /// Copies rows back to the places from which [`Layers::gather`] took them.
     fn scatter(&mut self, targets: &[(usize, u32)], x: &Self::Buffer, to: &mut Self::Buffer);
-}
-
-impl Columns {
-    /// Returns all columns of rows of this width.
-    pub(super) const fn all(width: usize) -> Self {
-        Self { pitch: width, range: 0..width }
-    }
 }

@@ -1,9 +1,12 @@
 //! Lists the tensors of each kind of layer, with their names in `transformers` and PEFT.
 
 use super::{
-    Adapter, DeltaTensors, DenseBranch, EmbeddingGate, ExtendedAttention, ExtendedMixer, HeadOrder,
-    Initialiser, LayerEnding, Linear, Mixture, Norm, PerLayerEmbedding, SharedKeys, Sublayer,
-    TensorId, TensorInfo, fraction,
+    extended::{
+        DeltaTensors, EmbeddingGate, ExtendedAttention, ExtendedMixer, LayerEnding,
+        PerLayerEmbedding, SharedKeys,
+    },
+    parts::{Adapter, HeadOrder, Initialiser, Linear, Norm, TensorId, TensorInfo, fraction},
+    sublayer::{DenseBranch, Mixture, Sublayer},
 };
 use matrixai_protocol::language::{
     AttentionHeads, Decoder, DeltaNet, ExpertStorage, Family, Lora, Mixer, MixtureForm, Projection,

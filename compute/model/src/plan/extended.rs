@@ -1,6 +1,6 @@
 //! The tensors of extended layers, and the row-wise steps of those layers that training and inference share.
 
-use super::{Linear, Norm, Plan, TensorId};
+use super::parts::{Linear, Norm, TensorId};
 use matrixai_kernels::exact::{DeltaColumns, DeltaHead, InstructionSet};
 use matrixai_protocol::language::{AttentionHeads, DeltaNet};
 use std::ops::Range;
@@ -72,18 +72,6 @@ pub struct PerLayerEmbedding {
     pub norm: Norm,
     /// The channel of the first layer's embedding.
     pub first_channel: usize,
-}
-
-/// The order in which a GGUF file stores a Gated DeltaNet's value heads along one side of a matrix.
-#[derive(Debug, Clone, Copy)]
-pub struct HeadOrder {
-    pub(super) net: DeltaNet,
-    /// The index at which the heads begin, and the number of indices in each.
-    pub(super) first: usize,
-    pub(super) width: usize,
-    /// The adapter's matrix that has this side, and the number of its values that each index spans.
-    pub tensor: TensorId,
-    pub(super) stride: usize,
 }
 
 impl ExtendedMixer {
@@ -238,44 +226,6 @@ impl PerLayerEmbedding {
         }
         simd.add(projected, row);
         simd.scale(projected, std::f32::consts::FRAC_1_SQRT_2);
-    }
-}
-
-impl HeadOrder {
-    /// Yields the range of each head in the adapter's matrix, in the base model's order and in the adapter's.
-    fn blocks(self, values: usize) -> impl Iterator<Item = [Range<usize>; 2]> {
-        let (heads, keys) = (self.net.value_heads as usize, self.net.key_heads as usize);
-        let (first, length) = (self.first * self.stride, self.width * self.stride);
-        (0..values).step_by(first + heads * length).flat_map(move |row| {
-            let block =
-                move |head: usize| row + first + head * length..row + first + (head + 1) * length;
-            (0..heads)
-                .map(move |head| [head, head % keys * (heads / keys) + head / keys].map(block))
-        })
-    }
-
-    /// Returns the adapter's matrix in the order of the base model.
-    #[must_use]
-    pub fn to_stored(self, values: &[f32]) -> Vec<f32> {
-        let mut stored = values.to_vec();
-        self.blocks(values.len()).for_each(|[to, from]| stored[to].copy_from_slice(&values[from]));
-        stored
-    }
-
-    /// Reverses [`HeadOrder::to_stored`].
-    pub fn restore(self, stored: &[f32], values: &mut [f32]) {
-        values.copy_from_slice(stored);
-        self.blocks(stored.len()).for_each(|[from, to]| values[to].copy_from_slice(&stored[from]));
-    }
-}
-
-impl Plan {
-    /// Returns the widths of the parts of the rows that pass between stages.
-    #[must_use]
-    pub fn stream(&self) -> StreamLayout {
-        StreamLayout {
-            widths: [self.width()].into_iter().chain(self.channels.iter().copied()).collect(),
-        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! embedding and the output head are also divided into tiles of the vocabulary.
 
 use super::{
-    channels::{Arithmetic, Stream},
+    stream::{Arithmetic, Stream},
     tensors::{self, Tensors, tile_rows},
 };
 use crate::{

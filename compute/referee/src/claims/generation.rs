@@ -1,10 +1,10 @@
 //! The answer of a decoder or of one of its stages, in one teacher-forced pass over the claimed tokens.
 
 use super::{
-    channels::{Arithmetic, Stream},
     decoder::{Bands, Decoder, interleave, whole},
     experts,
     question::{Computation, Question, engine_failure, refusal},
+    stream::{Arithmetic, Stream},
     tensors::{self, tile_rows},
 };
 use crate::{

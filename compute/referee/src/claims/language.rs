@@ -2,9 +2,9 @@
 //! weights, its examples and the evaluation of a checkpoint.
 
 use super::{
-    channels::Arithmetic,
     decoder::{Decoder, Gradients, sequence_loss},
     optimiser::Layout,
+    stream::Arithmetic,
     tensors::{self, ModelFile, Tensors},
 };
 use crate::{

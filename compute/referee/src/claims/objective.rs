@@ -2,9 +2,9 @@
 //! for a trainer.
 
 use super::{
-    channels::Arithmetic,
     decoder::{Decoder, Gradients, interleave},
     language::Language,
+    stream::Arithmetic,
 };
 use crate::{
     host::{Host, host_failure},

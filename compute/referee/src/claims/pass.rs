@@ -1,10 +1,10 @@
 //! A pass of a stage that trains LoRA adapters, call by call (`matrixai_answers::training`).
 
 use super::{
-    channels::Arithmetic,
     decoder::{Bands, Decoder, sequence_loss},
     optimiser::{Layout, Moments},
     question::{Computation, Question},
+    stream::Arithmetic,
     tensors,
 };
 use crate::{

@@ -115,7 +115,7 @@ fn one_changed_bit_in_any_part_of_an_encoder_loses() {
     for work in all() {
         for path in work.leaves().into_iter().rev().take(7) {
             for (liar, case) in [(DEFENDER, &work.forged), (CHALLENGER, &work.honest)] {
-                let fault = FlippedBit { path: path.clone(), bit: 9 };
+                let fault = FlippedBit { path: path.clone(), bit: 21 };
                 let mut players = [DEFENDER, CHALLENGER]
                     .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
                 let findings = play((case, SMALL), &mut players, 1 - liar);

@@ -100,24 +100,27 @@ fn the_party_that_changes_one_bit_in_any_kind_of_extended_layer_loses() {
             if !is_layer || !seen.insert(kind) {
                 continue;
             }
-            let (fault, liar) = (FlippedBit { path: leaf.path, bit: 3 }, seen.len() % 2);
+            let liar = seen.len() % 2;
             let case = if liar == DEFENDER { &work.forged } else { &work.honest };
-            let mut players = [DEFENDER, CHALLENGER]
-                .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
-            let findings = play((case, SMALL), &mut players, CHALLENGER);
-            assert_eq!(
-                losers(&findings),
-                [liar == DEFENDER, liar == CHALLENGER],
-                "{} {}: {findings:?}",
-                work.name,
-                leaf.name
-            );
-            assert!(
-                findings.last().unwrap().text.contains("recomputed"),
-                "{} {}: {findings:?}",
-                work.name,
-                leaf.name
-            );
+            // Some outputs affect no result, and a game about them ends at once. Each try changes the high part of
+            // another number's fraction.
+            let reaches_the_unit = (0..12).any(|attempt| {
+                let fault = FlippedBit { path: leaf.path.clone(), bit: 32 * 97 * attempt + 21 };
+                let mut players = [DEFENDER, CHALLENGER]
+                    .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
+                if players[liar].play(&[], &mut Unthrottled).is_err() {
+                    return false;
+                }
+                let findings = play((case, SMALL), &mut players, CHALLENGER);
+                assert_eq!(
+                    losers(&findings),
+                    [liar == DEFENDER, liar == CHALLENGER],
+                    "{} {fault:?}: {findings:?}",
+                    work.name
+                );
+                findings.last().unwrap().text.contains("recomputed")
+            });
+            assert!(reaches_the_unit, "{}: {}", work.name, leaf.name);
         }
         kinds.extend(seen);
     }

@@ -1,3 +1,5 @@
+//! Compares a head with the formulas in double precision, and across instruction sets.
+
 use super::{DeltaColumns, DeltaHead};
 use crate::{
     Unthrottled,

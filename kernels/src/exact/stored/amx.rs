@@ -13,7 +13,7 @@ use super::{
     words::{Words, x86::Avx512Words},
 };
 use crate::exact::packed::BLOCK;
-use std::{arch::asm, mem::MaybeUninit, sync::LazyLock};
+use std::{arch::asm, mem::MaybeUninit};
 
 type Register = Avx512Words<true>;
 /// A token's sums or dot products for the outputs of a strip.
@@ -44,45 +44,13 @@ static CONFIGURATION: TileConfiguration = {
     }
 };
 
-/// Whether the CPU has AMX for 8-bit integers, and the system lets this process use it.
-pub(crate) fn is_available() -> bool {
-    static IS_AVAILABLE: LazyLock<bool> = LazyLock::new(|| {
-        /// The bits of AMX-TILE and AMX-INT8 in the extended features of CPUID.
-        const FEATURES: u32 = 0b11 << 24;
-        is_x86_feature_detected!("avx512vnni")
-            && is_x86_feature_detected!("avx512bw")
-            && std::arch::x86_64::__cpuid_count(7, 0).edx & FEATURES == FEATURES
-            && request_permission()
-    });
-    *IS_AVAILABLE
-}
-
-/// Asks Linux to save the tile registers of this process's threads.
-#[cfg(target_os = "linux")]
-fn request_permission() -> bool {
-    use std::ffi::c_long;
-    unsafe extern "C" {
-        fn syscall(number: c_long, ...) -> c_long;
-    }
-    const SYS_ARCH_PRCTL: c_long = 158;
-    const ARCH_REQ_XCOMP_PERM: c_long = 0x1023;
-    const XFEATURE_XTILEDATA: c_long = 18;
-    // SAFETY: the call takes only integers, and accesses no memory of the process.
-    unsafe { syscall(SYS_ARCH_PRCTL, ARCH_REQ_XCOMP_PERM, XFEATURE_XTILEDATA) == 0 }
-}
-
-#[cfg(not(target_os = "linux"))]
-const fn request_permission() -> bool {
-    false
-}
-
 /// The products in tiles, which must be configured. Only [`multiply`] uses this type.
 struct Tiles;
 
 /// Extends the sums by the block's terms.
 ///
 /// # Safety
-/// [`is_available`] must have returned true.
+/// `amx_support::is_available` must have returned true.
 #[target_feature(enable = "avx512f,avx512bw,avx512vnni")]
 pub(super) unsafe fn multiply(block: Int8Block<'_>) {
     // SAFETY: the caller guarantees that AMX is available, and the configuration is valid.

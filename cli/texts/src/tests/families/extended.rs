@@ -75,11 +75,17 @@ fn every_extended_family_has_the_scores_of_transformers() {
             scores.iter().zip(expected).map(|(a, b)| (a - b).abs()).max_by(f32::total_cmp).unwrap()
         };
         // For Gated DeltaNets, the rounding errors of `transformers` alone reach 2e-5.
-        assert!(gap(&decoder) < 1e-4, "{name}: {}", gap(&decoder));
+        // Products with MXFP4 round their activations to 8 bits, which `transformers` does not.
+        let is_quantised = matches!(
+            decoder.features.extensions.mixture,
+            MixtureForm::Clamped { storage: ExpertStorage::Mxfp4, .. }
+        );
+        let tolerance = if is_quantised { 3e-3 } else { 1e-4 };
+        assert!(gap(&decoder) < tolerance, "{name}: {}", gap(&decoder));
         for (what, ablate) in ABLATIONS {
             let mut other = decoder.clone();
             ablate(&mut other);
-            assert!(other == decoder || gap(&other) > 1e-3, "{name} without {what}");
+            assert!(other == decoder || gap(&other) > 10.0 * tolerance, "{name} without {what}");
         }
     }
 }
