@@ -50,6 +50,7 @@ mod served;
 mod shortage;
 #[cfg(test)]
 mod simulation;
+mod stage_evidence;
 mod staged;
 mod training;
 mod training_proof;

@@ -278,6 +278,9 @@ impl Plan {
             );
         }
         let is_staged = !model.pieces.is_empty() && terms.stages != Some(1);
+        if is_staged {
+            crate::stage_evidence::check(model)?;
+        }
         let needed = model.memory_bytes(&model.all_layers());
         let ram_bytes = if is_staged { needed / STAGES_MAX as u64 } else { needed };
         let all = buyer.candidates(terms, ram_bytes).await?;

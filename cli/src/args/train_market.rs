@@ -5,6 +5,7 @@ use matrixai_client::{duration, training::RentalOptions};
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Machines and cost")]
+#[command(group = clap::ArgGroup::new("pretrained").args(["model", "adapter"]).multiple(true))]
 // clap does not derive the members of a group that flattens another one.
 #[group(id = "market", multiple = true, conflicts_with = "here", args = [
     "machines", "stages", "total_limit", "price_limit", "duration_s", "query", "verifiers", "trust", "disclose",
@@ -18,7 +19,7 @@ pub(crate) struct MarketOptions {
     /// Split the base model's layers over this many machines, to train a LoRA adapter for a model
     /// that no machine can hold. This command must keep running, and gives the same weights as
     /// --here --sync step.
-    #[arg(long, value_name = "N", requires = "model", value_parser = clap::value_parser!(u32).range(2..=16), conflicts_with_all = [
+    #[arg(long, value_name = "N", requires = "pretrained", value_parser = clap::value_parser!(u32).range(2..=16), conflicts_with_all = [
         "machines", "price_limit", "duration_s", "rounds", "link", "outer_rate", "outer_momentum",
         "public", "detach", "merge", "label",
     ])]

@@ -5,6 +5,7 @@ use crate::output;
 use matrixai_client::{Error, Result, training::language::Pretrained};
 use matrixai_devices::{ComputeDevice, DeviceChoice, DeviceError};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool};
+use matrixai_protocol::language::{ExpertStorage, MixtureForm};
 use std::{fs, path::Path};
 
 /// The maximum number of tokens in one forward pass. Activation memory grows with this number.
@@ -75,8 +76,11 @@ pub(super) fn check_weights_fit(saved: &Pretrained) -> Result<u64> {
     let name = saved.name();
     let bytes = local_weight_bytes(Path::new(&name)).unwrap_or_else(|| {
         // The size of a model on the Hub is estimated from the smallest format that its files can
-        // have. Q4_0 takes 18 bytes for 32 weights, and BF16 takes 64.
-        let block_bytes = if name.ends_with(".gguf") { 18 } else { 64 };
+        // have. Q4_0 takes 18 bytes for 32 weights, and BF16 takes 64. MXFP4 is about as small as Q4_0.
+        let mixture = saved.decoder().features.extensions.mixture;
+        let is_mxfp4 =
+            matches!(mixture, MixtureForm::Clamped { storage: ExpertStorage::Mxfp4, .. });
+        let block_bytes = if is_mxfp4 || name.ends_with(".gguf") { 18 } else { 64 };
         saved.decoder().parameters() / 32 * block_bytes
     });
     memory::check_memory(bytes, "use a smaller model, or a quantised GGUF file")?;

@@ -41,7 +41,19 @@ pub(crate) fn for_format(
             }
         }
     }
+    fill_empty_answers(Some(format), &mut messages);
     if format == OutputFormat::Harmony { with_single_calls(&messages) } else { messages }
+}
+
+/// Gives an empty answer a space, because Ministral 3's template refuses it. An answer is empty if the limit on
+/// tokens has cut off its reasoning.
+pub(crate) fn fill_empty_answers(format: Option<OutputFormat>, messages: &mut [ChatMessage]) {
+    let is_empty = |of: &&mut ChatMessage| {
+        of.role == ASSISTANT && of.content.is_empty() && of.tool_calls.is_empty()
+    };
+    if format == Some(OutputFormat::Mistral) {
+        messages.iter_mut().filter(is_empty).for_each(|message| message.content.push(' '));
+    }
 }
 
 /// Returns reasoning between the markers of a format that has blocks.

@@ -68,8 +68,15 @@ impl RenderedChat {
                 messages = without;
             }
         }
-        let mut rendered =
-            Self::of_adapted(&Chat { messages, tools: chat.tools.clone() }, &template)?;
+        let chat = Chat { messages, tools: chat.tools.clone() };
+        let mut rendered = Self::of_adapted(&chat, &template)?;
+        if format == Some(OutputFormat::Gemma) {
+            rendered.restore_empty_thought(&template.render(
+                &chat.messages[..last],
+                &chat.tools,
+                true,
+            )?);
+        }
         if format == Some(OutputFormat::Harmony) {
             // An earlier answer ends with `<|end|>` in place of `<|return|>`, and must not teach the
             // model to continue. Its range includes the start that both tokens share.
@@ -78,6 +85,21 @@ impl RenderedChat {
             }
         }
         Ok(rendered)
+    }
+
+    /// Puts the empty block of reasoning with which Gemma 4's generation prompt may end before the last answer.
+    /// The template omits it from a finished chat, so the model would learn to answer another prompt.
+    fn restore_empty_thought(&mut self, prompt: &str) {
+        let markers = OutputFormat::Gemma.markers();
+        let block = [markers.open, markers.label, markers.close].concat();
+        if let Some(before) = prompt.strip_suffix(&block)
+            && self.text.starts_with(before)
+            && !self.text.starts_with(prompt)
+            && let Some(answer) = self.answers.last_mut()
+        {
+            self.text.insert_str(before.len(), &block);
+            *answer = prompt.len()..answer.end + block.len();
+        }
     }
 
     fn of_adapted(chat: &Chat, template: &ChatTemplate) -> Result<Self> {
@@ -117,8 +139,10 @@ fn prints_reasoning(template: &ChatTemplate) -> bool {
 
 /// Renders the generation prompt after which the model answers these messages.
 pub(crate) fn prompt(messages: &[ChatMessage], template: &ChatTemplate) -> Result<String> {
-    let text = template.render(messages, &[], true)?;
-    check_complete(messages, &[], template, true).map(|()| text)
+    let mut messages = messages.to_vec();
+    adaptation::fill_empty_answers(template.traits.format, &mut messages);
+    let text = template.render(&messages, &[], true)?;
+    check_complete(&messages, &[], template, true).map(|()| text)
 }
 
 /// Returns the text that the chat template writes after an assistant's answer.

@@ -177,6 +177,8 @@ impl CpuKvPages {
     }
 
     pub(crate) fn copy_page(&mut self, from: usize, to: usize) {
+        // No layer has written `from` if all of them are recurrent.
+        self.allocate(from);
         self.allocate(to);
         let [from, to] = self.pages.get_disjoint_mut([from, to]).expect("the pages differ");
         to.copy_from_slice(from);

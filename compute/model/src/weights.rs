@@ -153,6 +153,7 @@ fn has_shape(decoder: &Decoder, tensor: &StoredTensor, shape: &[usize]) -> bool 
             MixtureForm::Clamped { storage: ExpertStorage::InputMajor, .. }
         );
     let is_equivalent = decoder.is_extended()
+        && tensor.interleaved_head == 0
         && !tensor.name.contains(".experts.")
         && tensor.shape.last() == shape.last()
         && squeezed(&tensor.shape) == squeezed(shape);

@@ -117,6 +117,23 @@ fn the_calls_of_an_earlier_turn_are_trained_without_their_results() {
 }
 
 #[test]
+fn an_answer_without_reasoning_follows_the_generation_prompt() {
+    let messages =
+        json!([{ "role": "user", "content": "Q" }, { "role": "assistant", "content": "A" }]);
+    assert_eq!(
+        marked(GEMMA, &messages),
+        "<|turn>user Q<turn|><|turn>assistant <|channel>thought\n<channel|>«A<turn|>»"
+    );
+}
+
+#[test]
+fn an_answer_that_was_cut_off_does_not_end_a_conversation() {
+    let turns = [("user", "Q1"), ("assistant", ""), ("user", "Q2"), ("assistant", "A2")];
+    let messages = json!(turns.map(|(role, content)| json!({ "role": role, "content": content })));
+    assert!(marked(MISTRAL, &messages).ends_with("(user Q2)«A2</s>»"));
+}
+
+#[test]
 fn media_in_training_data_are_refused() {
     for kind in ["image", "input_audio", "video_url"] {
         let json = json!({ "messages": [{ "role": "user", "content": [{ "type": kind }] }] });

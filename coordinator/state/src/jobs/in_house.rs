@@ -99,12 +99,16 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, owner: AccountId, job: 
 }
 
 /// Returns whether a machine is unrented and measured, and could run or verify a job.
-fn is_capable(state: &State, job: &JobRow, machine: &MachineRow) -> bool {
+fn is_capable(
+    state: &State,
+    (job, needs): (&JobRow, members::MemberNeeds),
+    machine: &MachineRow,
+) -> bool {
     let is_gpu = state.abilities(machine.id).contains(Abilities::MODELS_ON_GPU);
     machine.may_be_hired()
         && speeds::has_fgemm(state, machine.id)
         && (job.spec.language().is_some() || !is_gpu)
-        && members::can_hold(state, machine.id, &job.spec)
+        && needs.are_met_by(state, machine.id)
         && state.can_decrypt(machine.id, job.id)
         && MachineRows::of(state, machine).suits_tasks(&job.order.query)
 }
@@ -115,7 +119,10 @@ pub(crate) fn capable<'a>(
     job: &'a JobRow,
 ) -> impl Iterator<Item = &'a MachineRow> {
     let machines = lending::usable_machines(state, job.owner).take(SCANNED_MAX);
-    machines.filter_map(|id| state.machines.get(&id)).filter(|row| is_capable(state, job, row))
+    let needs = members::MemberNeeds::of(&job.spec);
+    machines
+        .filter_map(|id| state.machines.get(&id))
+        .filter(move |row| is_capable(state, (job, needs), row))
 }
 
 /// Returns whether a machine has no tasks.
@@ -160,7 +167,7 @@ pub(crate) fn awaits(state: &State, account: AccountId, machine: &MachineRow) ->
     let jobs = waiting(state, account).take(WAITING_SCANNED_MAX);
     // A job that may not take the machine must not keep it idle.
     jobs.filter_map(|job| state.jobs.get(&job)).any(|row| {
-        is_capable(state, row, machine)
+        is_capable(state, (row, members::MemberNeeds::of(&row.spec)), machine)
             && within_limits(state, row, iter::once(machine)).next().is_some()
     })
 }

@@ -30,23 +30,42 @@ pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     of_language().unwrap_or_else(|| spec.dataset_bytes.saturating_add(copies))
 }
 
-/// Returns whether a machine's worker supports a job's model and options on the device whose speed
-/// was measured, and has the memory that it needs for the job.
-pub(crate) fn can_hold(state: &State, machine: MachineId, spec: &TrainingSpec) -> bool {
-    let (abilities, needs) = (state.abilities(machine), spec.language_needs());
-    let needed = match needs.filter(|_| !abilities.contains(Abilities::TRAINING_OPTIONS)) {
-        Some(needs) => needs.older_worker_bytes,
-        None => Some(memory_bytes(spec)),
-    };
-    let ram_bytes = state.machines.get(&machine).map_or(0, |row| row.inventory.ram_bytes);
-    let is_able = needs.is_none_or(|needs| {
-        let required = Abilities::default()
-            .with(Abilities::BUYER_REWARDS, needs.has_buyer_rewards)
-            .with(Abilities::EXTENDED_MODELS, needs.has_extended_model);
-        abilities.contains(required)
-            && !(needs.is_cpu_only && abilities.contains(Abilities::MODELS_ON_GPU))
-    });
-    is_able && needed.is_some_and(|needed| needed <= ram_bytes)
+/// What a training job needs from each of its machines. Its estimates visit every layer of a model, so a search
+/// computes them once for all offers.
+#[derive(Clone, Copy)]
+pub(crate) struct MemberNeeds {
+    language: Option<matrixai_protocol::spec::WorkerNeeds>,
+    memory_bytes: u64,
+}
+
+impl MemberNeeds {
+    pub(crate) fn of(spec: &TrainingSpec) -> Self {
+        let language = spec.language_needs();
+        Self {
+            language,
+            memory_bytes: language.map_or_else(|| memory_bytes(spec), |needs| needs.memory_bytes),
+        }
+    }
+
+    /// Returns whether a machine's worker supports the job's model and options on the device whose speed
+    /// was measured, and has the memory that it needs for the job.
+    pub(crate) fn are_met_by(self, state: &State, machine: MachineId) -> bool {
+        let abilities = state.abilities(machine);
+        let needed =
+            match self.language.filter(|_| !abilities.contains(Abilities::TRAINING_OPTIONS)) {
+                Some(needs) => needs.older_worker_bytes,
+                None => Some(self.memory_bytes),
+            };
+        let ram_bytes = state.machines.get(&machine).map_or(0, |row| row.inventory.ram_bytes);
+        let is_able = self.language.is_none_or(|needs| {
+            let required = Abilities::default()
+                .with(Abilities::BUYER_REWARDS, needs.has_buyer_rewards)
+                .with(Abilities::EXTENDED_MODELS, needs.has_extended_model);
+            abilities.contains(required)
+                && !(needs.is_cpu_only && abilities.contains(Abilities::MODELS_ON_GPU))
+        });
+        is_able && needed.is_some_and(|needed| needed <= ram_bytes)
+    }
 }
 
 /// Starts a job for which the market has found all machines. The machines' rows already name the

@@ -25,6 +25,7 @@ const OFFERS_SCANNED_MAX: usize = 4_096;
 pub(crate) fn offers_for(state: &State, now_ms: u64, job: &JobRow) -> Vec<MatchedMachine> {
     let order = &job.order;
     let buyer = Buyer::new(job.owner, BuyerProfile::of(state, job.owner, now_ms));
+    let needs = members::MemberNeeds::of(&job.spec);
     let fits = |offer: &&OfferRow| {
         let rows = OfferRows::of(state, offer);
         offer.price_per_hour <= order.price_limit
@@ -33,7 +34,7 @@ pub(crate) fn offers_for(state: &State, now_ms: u64, job: &JobRow) -> Vec<Matche
             && offer.interruption.is_none()
             && (offer.duration_min_s..=offer.duration_max_s).contains(&order.duration_s)
             && index_sync::available(state, offer)
-            && members::can_hold(state, offer.machine, &job.spec)
+            && needs.are_met_by(state, offer.machine)
             && offer.buyers.accepts(&buyer)
             && order.query.accepts(&rows)
     };

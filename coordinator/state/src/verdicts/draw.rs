@@ -137,7 +137,7 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
     let needs_current_workers =
         job.spec.language().is_some_and(LanguageSpec::needs_current_workers);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
-    let price_limit = job.order.price_limit;
+    let (price_limit, needs) = (job.order.price_limit, members::MemberNeeds::of(&job.spec));
     let query = state.custodies.verifier_query(job.id);
     let affordable =
         state.open_offers_by_class().take_while(|(class, _)| *class <= PriceClass::of(price_limit));
@@ -152,7 +152,7 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
             let reads = state.custodies.get(&job.id).is_none()
                 || state.machines.features().contains(&row.id);
             row.may_be_hired()
-                && members::can_hold(state, row.id, &job.spec)
+                && needs.are_met_by(state, row.id)
                 && computes
                 && reads
                 && state.can_decrypt(row.id, job.id)

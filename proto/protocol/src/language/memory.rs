@@ -40,7 +40,7 @@ impl LanguageSpec {
                     + u64::from(copies) * (9 * weights).div_ceil(32)
                     + pages * cache.page_values
                     + u64::from(settings.group) * u64::from(vocabulary)
-                    + MICRO_BATCH_TOKENS * self.layer_activations()
+                    + MICRO_BATCH_TOKENS * (self.layer_activations() + 2 * self.channel_values())
             }
         }
     }
@@ -91,7 +91,9 @@ impl LanguageSpec {
     pub fn stage_memory_bytes(&self, layers: u64, is_last: bool) -> u64 {
         let tokens = u64::from(self.sequence);
         let logits = tokens.min(MICRO_BATCH_TOKENS) * u64::from(self.decoder.vocabulary);
-        let activations = tokens * (self.saved_values(layers) + 2 * self.layer_activations());
+        // The messages of a backward call hold further copies of the channels.
+        let passing = 2 * self.layer_activations() + 5 * self.channel_values();
+        let activations = tokens * (self.saved_values(layers) + passing);
         let of_layer =
             self.decoder.all_layers().map(|layer| self.adapter_parameters(layer..layer + 1));
         let trainable = of_layer.max().unwrap_or(0) * layers;
@@ -111,13 +113,23 @@ impl LanguageSpec {
 
     /// Returns the number of values that so many layers save for one token.
     fn saved_values(&self, layers: u64) -> u64 {
-        // Each channel has a gradient too.
-        let channels = 2 * u64::from(self.decoder.stream_width() - self.decoder.width);
-        channels
+        // The backward pass of a Gated DeltaNet keeps the gradients of each head's inputs apart.
+        let terms = self.decoder.all_layers().map(|layer| match self.decoder.mixer(layer) {
+            Mixer::DeltaNet(net) => 2 * net.value_heads * (net.key_width + net.value_width + 1),
+            Mixer::Attention(_) => 0,
+        });
+        // Each channel has a gradient, and the per-layer embeddings are first computed in one buffer.
+        3 * self.channel_values()
+            + u64::from(terms.max().unwrap_or(0))
             + match self.options.recompute {
                 true => self.layer_activations() + layers * u64::from(self.decoder.width),
                 false => layers * self.layer_activations(),
             }
+    }
+
+    /// Returns the number of values in all channels of one token.
+    fn channel_values(&self) -> u64 {
+        (self.decoder.stream_width() - self.decoder.width).into()
     }
 
     /// Returns the number of the largest layer's activations for one token.
