@@ -15,8 +15,10 @@ use matrixai_protocol::language::{
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+type Ablation = fn(&mut Decoder);
+
 /// Changes to a decoder that leave its tensors as they are.
-const ABLATIONS: [(&str, fn(&mut Decoder)); 6] = [
+const ABLATIONS: [(&str, Ablation); 6] = [
     ("the windows", |decoder| {
         decoder.features.attention_kinds.iter_mut().for_each(|kind| kind.window = 0);
     }),
