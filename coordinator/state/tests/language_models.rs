@@ -226,11 +226,11 @@ fn declare(sim: &mut Sim, name: &str, features: &str) {
     sim.send(name, command_of(&sim.world, name, line.trim_end(), ""));
 }
 
-/// Returns a training of an adapter whose decoder is nested, and has an extended layer if `has_sinks`.
-fn extended(has_sinks: bool) -> TrainingSpec {
+/// Returns a training of an adapter whose decoder is nested, and has an extended layer if `is_cpu_only`.
+fn extended(is_cpu_only: bool) -> TrainingSpec {
     changed(spec(3, 4, 0), |language| {
         let extensions = &mut language.decoder.features.extensions;
-        (extensions.nested, extensions.attention_sinks) = (true, has_sinks);
+        (extensions.nested, extensions.value_norm) = (true, is_cpu_only);
         with_adapter(language);
     })
 }
@@ -256,14 +256,14 @@ fn extensions_are_stored_and_keep_earlier_workers_out_of_the_job_and_its_replays
 
 #[test]
 fn a_gpu_is_hired_only_for_layers_that_it_can_compute() {
-    for has_sinks in [false, true] {
+    for is_cpu_only in [false, true] {
         let mut sim = market(&[256_000_000; 4], 4);
         declare(&mut sim, "m1", "extended_models=yes");
         declare(&mut sim, "m2", "extended_models=yes");
         declare(&mut sim, "m3", "extended_models=yes device=cuda");
-        let job = sim.submit(3, (&extended(has_sinks)).into(), 3_600);
-        assert_eq!(sim.job(job).state == JobState::Waiting, has_sinks);
-        if has_sinks {
+        let job = sim.submit(3, (&extended(is_cpu_only)).into(), 3_600);
+        assert_eq!(sim.job(job).state == JobState::Waiting, is_cpu_only);
+        if is_cpu_only {
             declare(&mut sim, "m4", "extended_models=yes");
             settled(&mut sim, job);
             assert!(sim.job(job).external_verifiers.is_empty());

@@ -114,7 +114,7 @@ fn honest_answers_hold_with_any_tiles() {
 fn one_changed_bit_in_any_part_of_an_encoder_loses() {
     for work in all() {
         for path in work.leaves().into_iter().rev().take(7) {
-            for (liar, case) in [(DEFENDER, &work.forged), (CHALLENGER, &work.honest)] {
+            for (liar, case) in [DEFENDER, CHALLENGER].map(|liar| (liar, &work.honest)) {
                 let fault = FlippedBit { path: path.clone(), bit: 21 };
                 let mut players = [DEFENDER, CHALLENGER]
                     .map(|side| work.player(case, (side == liar).then(|| fault.clone())));

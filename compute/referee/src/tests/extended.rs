@@ -100,8 +100,8 @@ fn the_party_that_changes_one_bit_in_any_kind_of_extended_layer_loses() {
             if !is_layer || !seen.insert(kind) {
                 continue;
             }
-            let liar = seen.len() % 2;
-            let case = if liar == DEFENDER { &work.forged } else { &work.honest };
+            // A forged claim would be decided before any layer is computed.
+            let (liar, case) = (seen.len() % 2, &work.honest);
             // Some outputs affect no result, and a game about them ends at once. Each try changes the high part of
             // another number's fraction.
             let reaches_the_unit = (0..12).any(|attempt| {
