@@ -27,6 +27,7 @@ mod json;
 pub mod layout;
 mod messages;
 pub mod output_format;
+mod overlap;
 mod pairs;
 pub mod parts;
 pub mod prompts;

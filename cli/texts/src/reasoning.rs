@@ -3,7 +3,7 @@
 //! Reasoning is a block between `<think>` and `</think>` at the very start of a model's output. The
 //! same tags anywhere else are ordinary text. White space around the block belongs to neither part.
 
-use crate::tool_calls::overlap;
+use crate::overlap::overlap;
 use std::mem;
 
 pub const REASONING_OPEN: &str = "<think>";

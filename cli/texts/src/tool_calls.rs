@@ -4,6 +4,8 @@
 pub mod elements;
 pub mod quoted;
 
+pub use crate::overlap::overlap;
+
 use self::elements::{FUNCTION_CLOSE, FUNCTION_OPEN, HERMES_CLOSE, HERMES_OPEN, read_parameters};
 use self::quoted::CALL_PREFIX;
 use crate::{
@@ -364,13 +366,6 @@ impl ToolCallParser {
         let opens = |rest: &str| self.openers().iter().any(|opener| rest.starts_with(*opener));
         text.match_indices(['<', '[']).map(|(offset, _)| offset).find(|at| opens(&text[*at..]))
     }
-}
-
-/// Returns the length in bytes of the longest proper prefix of `pattern` with which `text` ends.
-#[must_use]
-pub fn overlap(text: &str, pattern: &str) -> usize {
-    let mut lengths = pattern.char_indices().rev().map(|(length, _)| length);
-    lengths.find(|length| text.ends_with(&pattern[..*length])).unwrap_or(0)
 }
 
 /// Skips white space and any of `marks` at the start of `text`.

@@ -5,13 +5,17 @@
 //! copies only token ids, logits and the hidden states at the ends of a range of layers. Every
 //! back end must give the bits of the CPU's.
 
-use crate::{cache_layout::KvShape, experts::MixtureWeights, extended::ExtendedOperations};
+use crate::{cache_layout::KvShape, experts::MixtureWeights};
 use matrixai_kernels::{
     Stopped,
-    exact::{Activation, PoolScope},
+    exact::{Activation, DeltaHead, PoolScope},
     gpu::exact::DeviceError,
 };
-use matrixai_model::{ModelLoadError, plan::ExtendedAttention, weights::StoredTensor};
+use matrixai_model::{
+    ModelLoadError,
+    plan::{ExtendedAttention, PerLayerEmbedding},
+    weights::StoredTensor,
+};
 use matrixai_protocol::language::{AttentionKind, Precision, QueryScaling};
 use std::{fmt::Debug, ops::Range};
 
@@ -113,6 +117,23 @@ pub(crate) struct AttentionLayer<B: Backend> {
     pub(crate) window: usize,
     /// The factor of the scores.
     pub(crate) scale: f32,
+}
+
+/// The heads of a Gated DeltaNet.
+#[derive(Debug)]
+pub(crate) struct DeltaLayer {
+    pub(crate) heads: Vec<DeltaHead>,
+    /// The position of the first head among those whose states the cache holds.
+    pub(crate) first_slot: usize,
+}
+
+/// The weights from which the first layer computes the embeddings of all layers.
+#[derive(Debug)]
+pub(crate) struct PerLayerWeights<B: Backend> {
+    pub(crate) plan: PerLayerEmbedding,
+    pub(crate) table: B::Matrix,
+    pub(crate) projection: LinearWeights<B>,
+    pub(crate) norm: NormWeights<B>,
 }
 
 /// A device that stores tensors and runs the operations of a forward pass.
@@ -293,6 +314,77 @@ pub(crate) trait Backend: Debug + Send + Sized {
         batch: &[SequenceChunk<'_>],
         qkv: &Self::Buffer,
         out: &mut Self::Buffer,
+    ) -> Result<(), Stopped>;
+}
+
+/// The operations of extended layers, which follow the conventions of [`Backend`]. Only the CPU has them, and
+/// [`crate::Model::load_layers`] gives no other device such a decoder.
+pub(crate) trait ExtendedOperations<B: Backend>: Send {
+    /// Copies some columns of `x`.
+    fn copy_columns(&mut self, x: &B::Buffer, columns: Range<usize>, out: &mut B::Buffer);
+
+    /// Writes each row of `left`, followed by the same row of `right`.
+    fn concatenate(&mut self, parts: [&B::Buffer; 2], out: &mut B::Buffer);
+
+    /// Multiplies all values by a number.
+    fn scale(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        factor: f32,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Replaces each value x with cap · tanh(x / cap).
+    fn soft_cap(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        cap: f32,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Multiplies each row by the sigmoid of the only value in the same row of `gates`.
+    fn gate_rows(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        gates: &B::Buffer,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Arranges an attention layer's projections and any shared keys and values as queries, keys and values.
+    fn arrange(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        layer: &ExtendedAttention,
+        inputs: (&B::Buffer, Option<&B::Buffer>),
+        out: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Applies the gates among an attention layer's projections to its heads' outputs.
+    fn gate_heads(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        layer: &ExtendedAttention,
+        projected: &B::Buffer,
+        x: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Runs a Gated DeltaNet, and writes the states that the chunks ask for.
+    fn delta_net(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        layer: (&DeltaLayer, &mut B::KvPages),
+        batch: &[SequenceChunk<'_>],
+        projected: &B::Buffer,
+        out: &mut B::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Turns the projections of a batch's token embeddings into the embeddings of all layers.
+    fn embed_per_layer(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &PerLayerWeights<B>,
+        batch: &[SequenceChunk<'_>],
+        projected: &mut B::Buffer,
     ) -> Result<(), Stopped>;
 }
 

@@ -2,14 +2,13 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights,
-        SequenceChunk,
+        AttentionLayer, Backend, EmbeddingWeights, ExtendedOperations, LinearWeights, LoraWeights,
+        NormWeights, SequenceChunk,
     },
     cache_layout::KvShape,
     cpu_attention::CpuKvPages,
     cpu_bidirectional::BidirectionalAttention,
     experts::{MixtureScratch, MixtureWeights},
-    extended::ExtendedOperations,
 };
 use matrixai_kernels::{
     Stopped,

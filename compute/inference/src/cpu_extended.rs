@@ -1,10 +1,9 @@
 //! The operations of extended layers on the CPU.
 
 use crate::{
-    backend::SequenceChunk,
+    backend::{DeltaLayer, ExtendedOperations, PerLayerWeights, SequenceChunk},
     cpu::{CpuBackend, CpuBuffer, HEAVY, LIGHT},
     cpu_attention::CpuKvPages,
-    extended::{DeltaLayer, ExtendedOperations, PerLayerWeights},
 };
 use matrixai_kernels::{
     Stopped,

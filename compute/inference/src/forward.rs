@@ -1,9 +1,8 @@
 //! The forward pass of a range of a decoder's layers over a batch of sequences, on any back end.
 
 use crate::{
-    backend::{AdapterId, Backend, EmbeddingWeights, SequenceChunk, StateAccess},
+    backend::{AdapterId, Backend, EmbeddingWeights, PerLayerWeights, SequenceChunk, StateAccess},
     cache_layout::KvShape,
-    extended::PerLayerWeights,
     layers::{HeadWeights, LayerLoader, SublayerWeights},
     scheduler::EngineLimits,
     sublayer::{Buffers, SublayerPass},

@@ -1,10 +1,12 @@
 //! The weights of a decoder's layers on a back end, and the loader that finds them in files.
 
 use crate::{
-    backend::{AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights},
+    backend::{
+        AttentionLayer, Backend, DeltaLayer, EmbeddingWeights, LinearWeights, LoraWeights,
+        NormWeights, PerLayerWeights,
+    },
     cache_layout::{key_offset, state_slots},
     experts::{ExpertGate, MixtureWeights, Router},
-    extended::{BranchWeights, DeltaLayer, EmbeddingGateWeights, PerLayerWeights},
 };
 use matrixai_model::{
     ModelLoadError, WeightFile,
@@ -41,6 +43,22 @@ pub(crate) struct SublayerWeights<B: Backend> {
 pub(crate) struct AdaptedLinear<B: Backend> {
     pub(crate) base: LinearWeights<B>,
     pub(crate) adapters: Vec<Vec<LoraWeights<B>>>,
+}
+
+/// The weights of a [`matrixai_model::plan::EmbeddingGate`].
+#[derive(Debug)]
+pub(crate) struct EmbeddingGateWeights<B: Backend> {
+    pub(crate) gate: LinearWeights<B>,
+    pub(crate) projection: LinearWeights<B>,
+    pub(crate) norm: NormWeights<B>,
+    pub(crate) channel: usize,
+}
+
+/// The weights of a [`matrixai_model::plan::DenseBranch`].
+#[derive(Debug)]
+pub(crate) enum BranchWeights<B: Backend> {
+    Gated(LinearWeights<B>),
+    Normalised([NormWeights<B>; 3]),
 }
 
 /// The final norm and the output projection.

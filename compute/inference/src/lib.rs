@@ -28,7 +28,6 @@ mod encoder_host;
 mod engine;
 mod error;
 mod experts;
-mod extended;
 mod fair_share;
 mod forward;
 mod layers;

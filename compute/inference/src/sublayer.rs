@@ -2,8 +2,7 @@
 
 use crate::{
     backend::{AttentionLayer, Backend, NormWeights, SequenceChunk},
-    extended::BranchWeights,
-    layers::{AdaptedLinear, SublayerWeights},
+    layers::{AdaptedLinear, BranchWeights, SublayerWeights},
 };
 use matrixai_kernels::{
     Stopped,

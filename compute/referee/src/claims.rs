@@ -19,6 +19,7 @@ mod question;
 mod rounds;
 mod steps;
 mod stream;
+mod sublayer;
 mod tensors;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Finds the decoder in the `config.json` of a multimodal model, which has it as its `text_config`.
 
-use super::{check_remaining, refusals};
+use super::{refusals, remaining::check_remaining};
 use crate::{
     entries::Entries,
     error::{Result, TextError, quoted},

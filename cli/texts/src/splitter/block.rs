@@ -1,6 +1,6 @@
 //! Splits an output whose reasoning is a block between two tokens at its start.
 
-use super::ReasoningTrimmer;
+use super::trimmer::ReasoningTrimmer;
 use crate::{output_format::OutputFormat, reasoning::SplitText};
 use std::mem;
 

@@ -5,7 +5,7 @@
 //! The prompt has already written the first `<|start|>assistant`. A message with a recipient is a
 //! call on any channel, the channel `analysis` holds reasoning, and all other text is the answer.
 
-use super::ReasoningTrimmer;
+use super::trimmer::ReasoningTrimmer;
 use crate::{
     output_format::{HARMONY_CHANNEL, HARMONY_CONSTRAIN, HARMONY_MESSAGE, OutputFormat},
     reasoning::SplitText,

@@ -6,9 +6,8 @@ use super::{
     layers::{self, KEY_HEADS, LOCAL_HEAD_WIDTH},
     metadata::missing,
     rotary::{self, ORIGINAL_CONTEXT, to_e12},
-    table::GgufContents,
+    table::{GgufContents, PREDICTION_BLOCKS},
     value::{Result, refusal},
-    weights::PREDICTION_BLOCKS,
 };
 use crate::{families::GgufExperts, file::WeightFile};
 use matrixai_kernels::exact::WeightFormat;

@@ -4,13 +4,14 @@ use super::{
     architecture::{FileArchitecture, ROPE_TENSORS},
     metadata::{GgufMetadata, missing},
     value::{HeaderCursor, Result, damaged, refusal, truncated},
-    weights,
 };
 use crate::error::{ModelLoadError, quoted};
 use matrixai_kernels::exact::WeightFormat;
 use matrixai_protocol::language::HEAD_WIDTH_MAX;
 use std::{collections::BTreeSet, ops::Range};
 
+/// The number of last blocks that serve multi-token prediction.
+pub(super) const PREDICTION_BLOCKS: &str = "nextn_predict_layers";
 pub(super) const DEFAULT_ALIGNMENT: usize = 32;
 const ALIGNMENT_MAX: usize = 1 << 21;
 const NAME_BYTES_MAX: usize = 128;
@@ -43,7 +44,7 @@ pub(crate) struct GgufContents<'a> {
     /// The tensors in the order of their parts and bytes.
     pub(super) tensors: Vec<GgufTensor<'a>>,
     /// The decoder's weights in the same order, with their names in `transformers`.
-    weights: Vec<(String, GgufTensor<'a>)>,
+    pub(super) weights: Vec<(String, GgufTensor<'a>)>,
 }
 
 pub(super) const fn type_code(format: WeightFormat) -> u32 {
@@ -67,8 +68,8 @@ pub(super) const fn type_code(format: WeightFormat) -> u32 {
 }
 
 impl<'a> GgufContents<'a> {
-    /// Parses the beginning of each of a model's files, which comes with the file's length.
-    pub(crate) fn parse(parts: &[(&'a [u8], usize)]) -> Result<Self> {
+    /// Works like [`GgufContents::parse`], but lists no weights yet.
+    pub(super) fn parse_tables(parts: &[(&'a [u8], usize)]) -> Result<Self> {
         let metadata = GgufMetadata::parse(parts.first().map_or(&[], |(bytes, _)| bytes))?;
         check_position(&metadata, 0, parts.len())?;
         let architecture = FileArchitecture::of(&metadata)?;
@@ -86,14 +87,13 @@ impl<'a> GgufContents<'a> {
             })?;
             tensors.extend(own.into_iter().map(|tensor| GgufTensor { part, ..tensor }));
         }
-        let contents = Self {
+        Ok(Self {
             parts: parts.iter().map(|(bytes, _)| *bytes).collect(),
             metadata,
             architecture,
             tensors,
             weights: Vec::new(),
-        };
-        Ok(Self { weights: weights::list(&contents)?, ..contents })
+        })
     }
 
     /// Iterates over the tensors that hold weights, with their names in `transformers`. A tensor
@@ -152,7 +152,7 @@ impl<'a> GgufContents<'a> {
     /// Returns the number of the decoder's layers. The blocks after them predict further tokens
     /// for speculative decoding, and are not used.
     pub(super) fn layers(&self) -> Result<u32> {
-        let unused = self.integer(weights::PREDICTION_BLOCKS)?.unwrap_or(0);
+        let unused = self.integer(PREDICTION_BLOCKS)?.unwrap_or(0);
         Ok(self.required_integer("block_count")?.saturating_sub(unused))
     }
 

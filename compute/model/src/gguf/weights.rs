@@ -3,13 +3,11 @@
 
 use super::{
     architecture::ROPE_TENSORS,
-    table::{GgufContents, GgufTensor},
+    table::{GgufContents, GgufTensor, PREDICTION_BLOCKS},
     value::{Result, damaged},
 };
 use crate::error::quoted;
 
-/// The number of last blocks that serve multi-token prediction.
-pub(super) const PREDICTION_BLOCKS: &str = "nextn_predict_layers";
 /// The tensors in which newer converters concatenate two projections of a Gated DeltaNet. Each has
 /// the names of its two parts, and the hyperparameter that counts the rows of the second part.
 const CONCATENATED: [(&str, [&str; 2], &str); 2] = [
@@ -17,9 +15,17 @@ const CONCATENATED: [(&str, [&str; 2], &str); 2] = [
     ("ssm_beta_alpha.weight", ["ssm_beta.weight", "ssm_alpha.weight"], "ssm.time_step_rank"),
 ];
 
+impl<'a> GgufContents<'a> {
+    /// Parses the beginning of each of a model's files, which comes with the file's length.
+    pub(crate) fn parse(parts: &[(&'a [u8], usize)]) -> Result<Self> {
+        let contents = Self::parse_tables(parts)?;
+        Ok(Self { weights: list(&contents)?, ..contents })
+    }
+}
+
 /// Lists the weights with their names in `transformers`. A tensor that no supported model has keeps
 /// its own name.
-pub(super) fn list<'a>(contents: &GgufContents<'a>) -> Result<Vec<(String, GgufTensor<'a>)>> {
+fn list<'a>(contents: &GgufContents<'a>) -> Result<Vec<(String, GgufTensor<'a>)>> {
     let unused_blocks = match contents.integer(PREDICTION_BLOCKS)? {
         Some(1..) => contents.layers()?..contents.required_integer("block_count")?,
         _ => 0..0,

@@ -3,8 +3,8 @@
 
 use super::{
     decoder::{Decoder, whole},
-    generation::sublayer_unit,
     question::engine_failure,
+    sublayer::sublayer_unit,
 };
 use crate::{
     trace::{Computed, OrFailed as _, Tracer, exactly},

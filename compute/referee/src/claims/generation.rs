@@ -5,6 +5,7 @@ use super::{
     experts,
     question::{Computation, Question, engine_failure, refusal},
     stream::{Arithmetic, Stream},
+    sublayer::sublayer_unit,
     tensors::{self, tile_rows},
 };
 use crate::{
@@ -17,16 +18,13 @@ use matrixai_answers::{
     convert::{append, engine_request, fits, wire_end, wire_token},
     text::PROCESS_FAILED,
 };
-use matrixai_inference::{
-    GenerationRequest,
-    units::{self, SublayerInput},
-};
+use matrixai_inference::{GenerationRequest, units};
 use matrixai_language::transformer::units::BAND_ROWS;
 use matrixai_model::plan::Plan;
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_protocol::language;
 use prost::Message as _;
-use std::{fmt::Arguments, ops::Range};
+use std::ops::Range;
 
 struct Generation<'a> {
     question: &'a Question<'a>,
@@ -238,36 +236,4 @@ impl Generation<'_> {
             Ok(vec![part.encode_to_vec(), chain.encode()])
         })
     }
-}
-
-/// Runs a sublayer on a [`Stream::part`], given the output of its experts if it is a mixture. Returns that part
-/// after the sublayer, and with `returns_update` the sublayer's own output.
-pub(super) fn sublayer_unit(
-    t: &mut Tracer<'_>,
-    name: Arguments<'_>,
-    (decoder, index): (&Decoder<'_>, usize),
-    (x, routed): (&[Value], Option<&Value>),
-    returns_update: bool,
-) -> Computed<Vec<Value>> {
-    let sublayer = &decoder.plan.sublayers[index];
-    let (tiles, bands) = (
-        whole(sublayer.unrouted_tensors().collect()),
-        x.len() / (1 + usize::from(sublayer.channel().is_some())),
-    );
-    let mut inputs: Vec<Value> =
-        tiles.iter().map(|tile| decoder.value(*tile)).collect::<Computed<_>>()?;
-    inputs.extend(x.iter().chain(routed).cloned());
-    t.unit(name, (&inputs, decoder.ops(index, &x[..bands])), &|host, bytes| {
-        let (own, routed) = bytes[tiles.len()..].split_at(x.len());
-        let ([residual, channel], routed) =
-            (&Decoder::joined(own, bands), &routed.first().map_or_else(Vec::new, floats));
-        let (model, input) = (
-            (decoder.plan, decoder.stored(&tiles, bytes)),
-            SublayerInput { residual, channel, routed },
-        );
-        let [residual, channel, update] =
-            units::sublayer(&mut host.scope(), model, index, input).map_err(engine_failure)?;
-        let outputs = decoder.banded(index, [&residual, &channel], Arithmetic::Inference);
-        Ok(outputs.into_iter().chain(returns_update.then(|| exact_bytes(&update))).collect())
-    })
 }
