@@ -405,7 +405,7 @@ BENCHMARKS = [
         Figure("decode", "Speed of one answer of a 1.1B model", lambda o: gguf(o, "Q4_K_M")["decode"]["ratio"], digits=2, at_least=1.1),
         Figure("prefill", "Speed of that model's prefill in Q8_0", lambda o: prefill_ratio(o, "Q8_0"), digits=2, at_least=1.6),
     ]),
-    Benchmark("family-speed", "inference", f"{SPEED_EXAMPLE} && python3 bench/peers/family_speed.py $RELEASE/examples/speed",
+    Benchmark("family-speed", "inference", f"{SPEED_EXAMPLE} && python3 bench/peers/family_speed.py target/release/examples/speed --repeats 1",
               ("compute/inference", "compute/model", "kernels", "bench/peers/family_shapes.py", "bench/peers/random_families.py"),
               [figure for family, model in FAMILIES.items() for figure in family_figures(family, model)], reports_misses=True),
     Benchmark("second-turn", "inference", "python3 bench/peers/second_turn.py $MATRIXAI", (*INFERENCE, "compute/model", "cli/texts"), [
