@@ -15,7 +15,7 @@ pub(super) struct Channels {
     pub(super) gradients: Vec<Floats>,
 }
 
-/// What an extended token mixer or a layer's ending saves for the backward pass.
+/// The activations that an extended token mixer or the end of a layer saves for the backward pass.
 #[derive(Debug, Default)]
 pub(super) struct ExtendedActivations {
     /// The queries, keys and values of an attention layer, or a layer's embedding after its gate.

@@ -30,7 +30,7 @@ pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     of_language().unwrap_or_else(|| spec.dataset_bytes.saturating_add(copies))
 }
 
-/// What a training job needs from each of its machines. Its estimates visit every layer of a model, so a search
+/// A training job's requirements for each machine. The estimates visit every layer of a model, so a search
 /// computes them once for all offers.
 #[derive(Clone, Copy)]
 pub(crate) struct MemberNeeds {

@@ -85,7 +85,7 @@ pub struct QueryScaling {
     pub period: u32,
 }
 
-/// What a mixture of experts has besides its router and its experts, whose intermediate size is the
+/// The parts of a mixture of experts besides its router and its experts, whose intermediate size is the
 /// decoder's `inner`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MixtureForm {
