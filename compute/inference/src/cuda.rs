@@ -123,6 +123,7 @@ fn causal_attention<'a>(
         window: layer.window,
         is_causal: true,
         scale: layer.scale,
+        sinks: None,
     }
 }
 
@@ -208,8 +209,12 @@ impl Backend for CudaBackend {
 
     fn gather(&mut self, x: &CudaBuffer, rows: &[usize], out: &mut CudaBuffer) {
         assert!(rows.iter().all(|row| *row < x.matrix().rows()), "the rows exist");
-        self.on.upload(&rows.iter().map(|row| *row as u32).collect::<Vec<_>>(), &mut self.rows);
         let out = self.reshape(out, rows.len(), x.columns);
+        // A decoding step takes its rows in order, and an upload would split its CUDA graph.
+        if rows.iter().copied().eq(0..rows.len()) {
+            return self.on.copy(x.matrix().row_range(0..rows.len()), out);
+        }
+        self.on.upload(&rows.iter().map(|row| *row as u32).collect::<Vec<_>>(), &mut self.rows);
         self.on.copy_rows((x.matrix(), Some(self.rows.matrix(1))), (out, None));
     }
 
@@ -417,6 +422,7 @@ impl Backend for CudaBackend {
             window: 0,
             is_causal: false,
             scale,
+            sinks: None,
         };
         self.on.attend(&attention, &mut self.attention, out);
         Ok(())

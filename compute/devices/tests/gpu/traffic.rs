@@ -79,8 +79,8 @@ fn a_decoded_token_takes_one_synchronisation_and_no_allocation() {
         let [uploaded, rest @ ..] =
             measure(&driver, || drop(engine.step(&mut Unthrottled).unwrap()));
         assert_eq!(rest, [logit_bytes, 0, 1], "token {token}");
-        // Each sequence has an id, a position, a slot, four bounds, a row and its page table.
-        assert!(token == 0 || [72, 76].contains(&uploaded), "{uploaded}");
+        // Each sequence has an id, a position, a slot, four bounds and its page table.
+        assert!(token == 0 || [64, 68].contains(&uploaded), "{uploaded}");
     }
     assert!(engine.is_idle());
 }

@@ -52,6 +52,8 @@ pub struct DeviceAttention<'a> {
     pub is_causal: bool,
     /// The factor of the scores.
     pub scale: f32,
+    /// The sink of each query head, which is a score without a value. Only inference has sinks.
+    pub sinks: Option<DeviceMatrix<'a>>,
 }
 
 /// The arrays in which the kernels keep their intermediate results.
@@ -108,7 +110,7 @@ impl<'a> DeviceAttention<'a> {
     }
 
     fn argument(&self, out: DeviceMatrix<'_>) -> HeadsArgument<'a> {
-        let Self { batch, qkv, cache, key_heads, width, window, is_causal, scale } = *self;
+        let Self { batch, qkv, cache, key_heads, width, window, is_causal, scale, .. } = *self;
         let has_shape =
             [qkv.rows(), out.rows()] == [batch.rows; 2] && out.columns() == self.heads() * width;
         assert!(has_shape && self.heads().is_multiple_of(key_heads), "the shapes agree");

@@ -178,8 +178,8 @@ fn int8_products(of: &mut Operands, record: &dyn Fn(&Operands)) {
 }
 
 fn layer<'a>(batch: &'a DeviceBatch, qkv: DeviceMatrix<'a>, width: usize) -> DeviceAttention<'a> {
-    let (key_heads, window, is_causal, scale) = (1, 7, true, 0.2);
-    DeviceAttention { batch, qkv, cache: None, key_heads, width, window, is_causal, scale }
+    let (key_heads, window, is_causal, scale, sinks) = (1, 7, true, 0.2, None);
+    DeviceAttention { batch, qkv, cache: None, key_heads, width, window, is_causal, scale, sinks }
 }
 
 fn attention(of: &mut Operands, record: &dyn Fn(&Operands)) {

@@ -84,6 +84,7 @@ fn causal<'a>(
         window,
         is_causal: true,
         scale: plan.score_scale(),
+        sinks: None,
     }
 }
 
