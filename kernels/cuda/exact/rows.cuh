@@ -189,3 +189,16 @@ EXACT_KERNEL exact_digest(const u32 *words, u32 count, u32 *digest) {
     for (u32 i = threadIdx.x; i < count; i += THREADS) own += mix32(words[i] ^ mix32(i));
     add_atomically(digest, own);
 }
+
+// Adds `factor` times a hash of a matrix to `sum`. Two calls with the factors 1 and -1 compare two
+// results without a copy of either. The hash of a value is a bijection, so a single difference always
+// shows. All NaNs are alike, as in the protocol. The grid is rows x 4,096-column strips.
+EXACT_KERNEL exact_checksum(View x, u32 factor, u32 *sum) {
+    u32 first = blockIdx.y * 16 * THREADS, end = min(x.columns, first + 16 * THREADS), own = 0;
+    if (first + threadIdx.x / 32 * 32 >= end) return;
+    for (u32 column = first + threadIdx.x; column < end; column += THREADS) {
+        Real value = x.row(blockIdx.x)[column];
+        own += mix32((is_nan(value) ? 0x7fc00000 : bits(value)) ^ mix32(mix32(blockIdx.x + 1) + column));
+    }
+    add_atomically(sum, factor * own);
+}
