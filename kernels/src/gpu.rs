@@ -38,7 +38,7 @@ use crate::throttle::{Stopped, Throttle};
 pub use description::{ComputeMode, GpuDescription, list_gpus};
 use device::Device;
 pub use driver_error::DriverError;
-pub use mock::{MockDriver, MockGpu, MockTraffic, build_mock_driver};
+pub use mock::{MockCounts, MockDriver, MockGpu, MockTraffic, build_mock_driver};
 pub use peak::Peak;
 use unit::UnitShare;
 

@@ -1,58 +1,16 @@
-//! A mock CUDA driver with simulated GPUs, for machines that have none. It compiles the kernels'
-//! own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that the
-//! kernels and the host code agree and give correct results, but says nothing about speed or real
-//! hardware.
+//! A mock CUDA driver with simulated GPUs, for machines that have none. It interprets the shipped
+//! PTX on the CPU, checks every access to memory and counts the work (`cuda/host/`). This shows
+//! that the kernels and the host code give correct results, but it measures no speed.
 
+mod build;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::{fs, io};
 
-use matrixai_protocol::sha256;
-
 use super::ComputeMode;
-
-macro_rules! files {
-    ($($name:literal),* $(,)?) => { [$(($name, include_str!(concat!("../../cuda/", $name)))),*] };
-}
-
-const FILES: [(&str, &str); 32] = files![
-    "common.cuh",
-    "digest.cuh",
-    "exact.cu",
-    "exact/attention.cuh",
-    "exact/decoding.cuh",
-    "exact/heads.cuh",
-    "exact/optimiser.cuh",
-    "exact/product.cuh",
-    "exact/quantised.cuh",
-    "exact/real.cuh",
-    "exact/rows.cuh",
-    "exact/sums.cuh",
-    "exact/weights.cuh",
-    "fgemm.cu",
-    "fill.cu",
-    "igemm.cu",
-    "instructions.cuh",
-    "memwalk.cu",
-    "mma.cuh",
-    "peak.cu",
-    "qmlp.cu",
-    "simt.cuh",
-    "tile.cuh",
-    "host/driver.cpp",
-    "host/driver.h",
-    "host/exact.cpp",
-    "host/fibers.cpp",
-    "host/kernels.cpp",
-    "host/memory.cpp",
-    "host/memory.h",
-    "host/shim.h",
-    "host/flags",
-];
-
-const LIBRARY: &str = "libcuda_mock.so";
-/// The instrumentation of the kernels, whose hooks are in `host/memory.cpp`.
-const CHECKED: &str = "-fsanitize=thread,alignment";
+use build::LIBRARY;
+pub use build::build_mock_driver;
 
 /// A private copy of the mock driver, through which a test injects faults and reads counters.
 #[derive(Debug)]
@@ -77,7 +35,43 @@ pub struct MockTraffic {
     pub downloaded_bytes: u64,
     pub allocations: u64,
     pub synchronisations: u64,
+    /// The launches by the host, of which the launch of a whole graph is one.
     pub launches: u64,
+    /// The changes to the arguments of a node in an instantiated graph.
+    pub node_updates: u64,
+}
+
+/// The work of a kernel, summed over its launches.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MockCounts {
+    pub launches: u64,
+    /// The executed PTX instructions, with 32 for each one of a warp however few lanes are active.
+    pub instructions: u64,
+    /// The sectors of global memory that each instruction of a warp reads. No cache is modelled.
+    pub sectors_read: u64,
+    pub sectors_written: u64,
+    /// The extra wavefronts that accesses to shared memory need.
+    pub bank_conflicts: u64,
+}
+
+impl MockCounts {
+    pub const SECTOR_BYTES: u64 = 32;
+
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self {
+            launches: operation(self.launches, other.launches),
+            instructions: operation(self.instructions, other.instructions),
+            sectors_read: operation(self.sectors_read, other.sectors_read),
+            sectors_written: operation(self.sectors_written, other.sectors_written),
+            bank_conflicts: operation(self.bank_conflicts, other.bank_conflicts),
+        }
+    }
+}
+
+impl std::iter::Sum for MockCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), |sum, next| sum.combine(next, |a, b| a + b))
+    }
 }
 
 impl MockDriver {
@@ -87,18 +81,8 @@ impl MockDriver {
     /// # Errors
     /// Fails like [`build_mock_driver`].
     pub fn new(cache: &Path, directory: &Path) -> io::Result<Self> {
-        let sources: Vec<_> = FILES.iter().map(|(_, text)| text.as_bytes()).collect();
-        let hash = sha256(&sources);
-        let cache = cache
-            .join(format!("mock-{:08x}", u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])));
-        fs::create_dir_all(&cache)?;
-        let lock = fs::File::create(cache.join("lock"))?;
-        lock.lock()?;
-        if !cache.join(LIBRARY).exists() {
-            fs::rename(build_mock_driver(&cache.join("build"))?, cache.join(LIBRARY))?;
-        }
         fs::create_dir_all(directory)?;
-        fs::copy(cache.join(LIBRARY), directory.join(LIBRARY))?;
+        fs::copy(build::cached(cache)?, directory.join(LIBRARY))?;
         fs::write(directory.join("counters"), "")?;
         Ok(Self { directory: directory.to_owned() })
     }
@@ -149,8 +133,8 @@ impl MockDriver {
             .is_ok_and(|lock| lock.try_lock().is_err())
     }
 
-    /// Sets the fault of all later calls, as `cuda/host/driver.cpp` describes. The empty text
-    /// clears it.
+    /// Sets the faults of all later calls, one on each line, as `cuda/host/driver/faults.h`
+    /// describes. The empty text clears them.
     ///
     /// # Errors
     /// Fails if the directory cannot be written.
@@ -164,61 +148,64 @@ impl MockDriver {
     /// Fails if the directory cannot be read.
     pub fn traffic(&self) -> io::Result<MockTraffic> {
         let text = fs::read_to_string(self.directory.join("counters"))?;
-        let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
-        let [uploaded_bytes, downloaded_bytes, allocations, synchronisations, launches] =
-            std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        let [
+            uploaded_bytes,
+            downloaded_bytes,
+            allocations,
+            synchronisations,
+            launches,
+            node_updates,
+        ] = numbers(text.lines().next().unwrap_or_default());
         Ok(MockTraffic {
             uploaded_bytes,
             downloaded_bytes,
             allocations,
             synchronisations,
             launches,
+            node_updates,
         })
     }
+
+    /// Returns the counts of every kernel that had run at the last synchronisation, by name.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn kernel_counts(&self) -> io::Result<BTreeMap<String, MockCounts>> {
+        let text = fs::read_to_string(self.directory.join("counters"))?;
+        let kernels = text.lines().skip(1).filter_map(|line| line.split_once(' '));
+        let parsed = kernels.map(|(name, line)| {
+            let [launches, instructions, sectors_read, sectors_written, bank_conflicts] =
+                numbers(line);
+            let counts = MockCounts {
+                launches,
+                instructions,
+                sectors_read,
+                sectors_written,
+                bank_conflicts,
+            };
+            (name.to_owned(), counts)
+        });
+        Ok(parsed.collect())
+    }
+
+    /// Returns the counts of the kernels that `work` runs, by name. The device must have been
+    /// synchronised before the call, and `work` must end with a synchronisation.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn count(&self, work: impl FnOnce()) -> io::Result<BTreeMap<String, MockCounts>> {
+        let before = self.kernel_counts()?;
+        work();
+        let mut counts = self.kernel_counts()?;
+        counts.retain(|name, after| {
+            *after = after.combine(before.get(name).copied().unwrap_or_default(), |a, b| a - b);
+            after.launches > 0
+        });
+        Ok(counts)
+    }
 }
 
-/// Builds the mock driver in `directory` and returns the path of its library.
-///
-/// # Errors
-/// Fails if there is no C++ compiler or the directory cannot be written.
-pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
-    fs::create_dir_all(directory.join("host"))?;
-    fs::create_dir_all(directory.join("exact"))?;
-    for (name, text) in FILES {
-        fs::write(directory.join(name), text)?;
-    }
-    let compiler = std::env::var_os("CXX").unwrap_or_else(|| "c++".into());
-    let compile = |arguments: &str| {
-        let mut command = Command::new(&compiler);
-        command.current_dir(directory.join("host")).arg("@flags").args(arguments.split(' '));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
-    };
-    let parts = [
-        compile(&format!(
-            "{CHECKED} -D__CUDA_ARCH__=750 -DTABLE=TURING -c kernels.cpp -o turing.o"
-        ))?,
-        compile(&format!(
-            "{CHECKED} -D__CUDA_ARCH__=860 -DTABLE=AMPERE -c kernels.cpp -o ampere.o"
-        ))?,
-        compile(&format!("{CHECKED} -c exact.cpp"))?,
-        compile("-O2 -c driver.cpp fibers.cpp memory.cpp")?,
-    ];
-    for part in parts {
-        finish(part)?;
-    }
-    let objects = "turing.o ampere.o exact.o driver.o fibers.o memory.o";
-    finish(compile(&format!("-shared {objects} -ldl -o {LIBRARY}"))?)?;
-    Ok(directory.join("host").join(LIBRARY))
-}
-
-fn finish(compiler: Child) -> io::Result<()> {
-    let output = compiler.wait_with_output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!(
-        "the C++ compiler failed to build the mock driver: {}",
-        stderr.lines().next().unwrap_or_default()
-    )))
+fn numbers<const N: usize>(line: &str) -> [u64; N] {
+    let mut numbers = line.split(' ').map(|number| number.parse().unwrap_or(0));
+    std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
