@@ -1,10 +1,11 @@
 """Compiles every kernel to PTX for Turing and for Ampere or later, and reports on the machine code. build.sh runs this script.
 
-The first line of each PTX file holds the hash of its sources (the .cu file, every .cuh file beside it and those in the
-directory of its name, sorted by name). A test compares that hash, so stale PTX is detected without a compiler. Arguments after
-the compiler's directory select the kernels to compile."""
+The first line of each PTX file holds the hash of its sources (the .cu file and the headers that it includes, depth first).
+A test compares that hash, so stale PTX is detected without a compiler. Arguments after the compiler's directory select the
+modules to compile, and CUDA_ARCHITECTURES, a list such as "75 86", restricts the report."""
 
 import hashlib
+import os
 import pathlib
 import re
 import subprocess
@@ -18,8 +19,9 @@ PTX = HERE.parent / "ptx"
 PTX_VERSION = "7.0"
 # Maps each PTX target to the architectures that a driver would compile it for.
 TARGETS = {75: [75], 80: [80, 86, 89, 90]}
-# The operators of language models use no instruction that Turing lacks, so one file serves every architecture.
-EXACT_TARGETS = {75: [75, 80, 86, 89, 90]}
+# These modules use no instruction that Turing lacks, so one file serves every architecture.
+PORTABLE = ["exact", "layers"]
+PORTABLE_TARGETS = {75: [75, 80, 86, 89, 90]}
 INNER = ["IMMA", "IDP", "FFMA", "FMUL", "FADD", "LDG", "LDS", "MOV"]
 
 
@@ -30,17 +32,21 @@ def run(*command: object) -> str:
     return done.stdout + done.stderr
 
 
+def with_headers(source: pathlib.Path) -> bytes:
+    """Returns a file's text, followed by that of each header that it includes."""
+    text = source.read_bytes()
+    return text + b"".join(with_headers(source.parent / name.decode()) for name in re.findall(rb'(?m)^#include "(.*\.cuh)"', text))
+
+
 def source_hash(source: pathlib.Path) -> str:
-    digest = hashlib.sha256()
-    for path in [source, *sorted(HERE.glob("*.cuh")), *sorted(HERE.glob(f"{source.stem}/*.cuh"))]:
-        digest.update(path.read_bytes())
-    return digest.hexdigest()
+    return hashlib.sha256(with_headers(source)).hexdigest()
 
 
 def compile_ptx(nvcc: pathlib.Path, source: pathlib.Path, target: int) -> pathlib.Path:
     out = PTX / f"{source.stem}.sm_{target}.ptx"
     run(nvcc, "-ptx", "-std=c++17", "-O3", f"-arch=compute_{target}", source, "-o", out)
-    lines = [line for line in out.read_text().splitlines() if line and not line.startswith("//")]
+    # The pragma is only a hint, which the old version of PTX lacks.
+    lines = [line for line in out.read_text().splitlines() if line and not line.startswith("//") and "used_bytes_mask" not in line]
     text = re.sub(r"(?m)^\.version .*", f".version {PTX_VERSION}", "\n".join(lines))
     out.write_text(f"// source {source_hash(source)}\n{text}\n")
     return out
@@ -90,10 +96,11 @@ def main() -> None:
         for source in sorted(HERE.glob("*.cu")):
             if sys.argv[2:] and source.stem not in sys.argv[2:]:
                 continue
-            for target, architectures in (EXACT_TARGETS if source.stem == "exact" else TARGETS).items():
+            for target, architectures in (PORTABLE_TARGETS if source.stem in PORTABLE else TARGETS).items():
                 ptx = compile_ptx(tools / "nvcc", source, target)
                 for architecture in architectures:
-                    spilled |= report(tools, ptx, architecture, folder)
+                    if str(architecture) in os.environ.get("CUDA_ARCHITECTURES", str(architecture)).split():
+                        spilled |= report(tools, ptx, architecture, folder)
     sys.exit("registers are spilled" if spilled else 0)
 
 

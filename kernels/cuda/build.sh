@@ -5,9 +5,8 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 venv=${CUDA_VENV:-$(pwd)/../../target/cuda}
-version=13.5.37
 if [ ! -x "$venv/bin/python" ]; then
     python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet nvidia-{cuda-nvcc,cuda-crt,nvvm,cuda-runtime,cuda-cuobjdump,cuda-nvdisasm}==$version
+    "$venv/bin/pip" install --quiet nvidia-cuda-nvcc==13.5.79.post1 nvidia-{cuda-crt,nvvm}==13.5.79 nvidia-cuda-{runtime,cuobjdump,nvdisasm}==13.5.76
 fi
 exec "$venv/bin/python" build.py "$(dirname "$(find "$venv" -path '*/bin/nvcc')")" "$@"

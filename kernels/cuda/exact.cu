@@ -19,6 +19,8 @@ namespace exact {
 #include "exact/sums.cuh"
 #include "exact/weights.cuh"
 
+#include "exact/groups.cuh"
+
 #include "exact/product.cuh"
 #include "exact/quantised.cuh"
 

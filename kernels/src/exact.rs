@@ -41,5 +41,6 @@ pub use projection::ProjectionScratch;
 pub use rounding::{GradientScale, Rounding};
 pub use rows::{AdamStep, PIECE};
 pub use sampling::{BINS_PER_GAP, GAP_MAX, WEIGHT_ONE};
+pub(crate) use stored::format::GROUP;
 pub use stored::{format::WeightFormat, matrix::StoredMatrix, reference::int8_dot};
 pub use thread_pool::{PoolScope, ThreadContext, ThreadPool};

@@ -6,10 +6,7 @@
 // operations per byte. The FMA units are therefore the limit, and we expect 50 to 70 % of their
 // peak. Each result needs two registers, its chain and its total, so the tile cannot be larger.
 //
-// Roofline of the narrow tile, 8 x 32 results, for decoding: each weight is read once, so DRAM is
-// the limit, at most 72 tokens/s for 7 billion BF16 weights on an RTX 4090. A chain of 128 FMAs
-// takes about 600 cycles for 8 KiB of weights, and DRAM delivers 3 to 5 bytes per cycle and
-// multiprocessor.
+// The narrow tile, 8 x 32 results, is the baseline of `products/float_vector.cuh`.
 #pragma once
 
 // The ways in which a product's totals enter the output.
@@ -22,6 +19,8 @@ struct ProductArguments {
     const Real *bias;
     // The ends of the chains in ascending order, or null for chains of 256 terms.
     const u32 *ends;
+    // The segments of a product with experts, or null.
+    const Segment *segments;
     // Whether an operand's rows run along the terms, as those of x and W do in x * W^T.
     u32 left_along_terms, right_along_terms;
     u32 terms;
@@ -52,7 +51,7 @@ template <u32 SIDE, u32 TERMS> struct Panel {
             place(n, along_terms, term, side);
             u32 row = along_terms ? first + side : start + term, column = along_terms ? start + term : first + side;
             bool exists = row < (along_terms ? from.rows : end);
-            widen(format, from.row(row), column, !exists ? 0 : along_terms ? end : from.columns, to[n]);
+            widen(format, from, row, column, !exists ? 0 : along_terms ? end : from.columns, to[n]);
         }
     }
 
@@ -89,8 +88,12 @@ template <u32 ACROSS, u32 HEIGHT, u32 WIDTH, u32 TERMS> struct ProductTile {
         }
     }
 
-    INLINE void compute(const ProductArguments &p, Format format) {
+    INLINE void compute(ProductArguments p, Format format) {
         u32 top = blockIdx.x * ROWS, first = blockIdx.y * COLUMNS;
+        if (p.segments) {
+            p.left.bytes += (u64)enter_segment(p.segments, p.right, p.out) * p.left.row_bytes, p.left.rows = p.out.rows;
+            if (top >= p.out.rows) return;
+        }
         u32 y = threadIdx.x / ACROSS * HEIGHT, x = threadIdx.x % ACROSS * WIDTH;
         bool has_results = top + y < p.out.rows && first + x < p.out.columns;
         auto each_result = [&](auto work) {

@@ -1,36 +1,11 @@
-// The products with quantised weights (protocol.md §2.11), and those in int8 (§2.9), which quantise
-// any weights as they read them. Activations are quantised to 8 bits, each run of weights that share
-// a scale gives an exact integer sum, and the runs extend one chain of fused multiply-adds. A group
-// has the 32 terms of one `mma.m16n8k32` instruction, so tensor cores can give the same bits.
+// The baseline of the products with quantised weights (protocol.md §2.11), and of those in int8
+// (§2.9), which quantise any weights as they read them. Activations are quantised to 8 bits, each run
+// of weights that share a scale gives an exact integer sum, and the runs extend one chain of fused
+// multiply-adds.
 //
-// Roofline of the wide tile, 64 x 64 results: a group costs each result 8 dp4a and 4 other
-// instructions, and a thread loads one word from shared memory for every 2 dp4a. We expect 30 to
-// 50 % of the dp4a peak.
-//
-// Roofline of the narrow tile, 8 x 32 results, for decoding: DRAM allows 240 tokens/s for 7 billion
-// Q4_K weights on an RTX 4090. Decoding four weights takes about 40 instructions, because every
-// thread unpacks its group's scales, which may halve that.
+// These kernels use only ordinary instructions and the simplest decoding. They check the tuned ones
+// of `products.cu`, and replace them on a device where those fail.
 #pragma once
-
-// Activation i of a group is about `scale` times signed byte i.
-struct ActivationGroup {
-    u32 codes[GROUP / 4];
-    // The scale times the sum of all codes, and the same for each half of the group.
-    Real scale, total, half_totals[2];
-};
-
-INLINE u32 group_count(u32 terms) { return (terms + GROUP - 1) / GROUP; }
-
-// The quantisation of a group, given the bits of its largest magnitude.
-struct Quantiser {
-    Real largest, factor;
-    bool is_usable;
-
-    INLINE Quantiser(u32 size) : largest(from_bits(size)), factor(127.0f / largest), is_usable(size >= (127 - 100) << 23 && is_finite(largest)) {}
-    INLINE Real scale() const { return is_usable ? largest / 127.0f : Real(0); }
-    INLINE Real scale_or_nan() const { return is_finite(largest) ? scale() : from_bits(0x7fc00000); }
-    INLINE int code(Real value) const { return is_usable ? (int)(bits(value * factor + ROUNDER) - bits(ROUNDER)) : 0; }
-};
 
 // Eight threads quantise each group. The groups of a row are adjacent in `to`, and the last is
 // padded with zeros.
@@ -38,7 +13,7 @@ EXACT_KERNEL exact_quantise(View x, ActivationGroup *to) {
     u32 column = 4 * (blockIdx.y * THREADS + threadIdx.x), word = threadIdx.x % 8;
     if (column / 128 * 128 >= x.columns) return;
     Real values[4];
-    widen(F32, (const uint8_t *)x.row(blockIdx.x), column, x.columns, values);
+    load_four((const u32 *)x.row(blockIdx.x), column, x.columns, values);
     // Magnitudes are ordered like their bit patterns, and a NaN is above all others.
     u32 largest = 0;
     for (Real value : values) largest = max(largest, bits(magnitude(value)));
@@ -91,7 +66,7 @@ template <u32 SIDE, u32 GROUPS> struct CodePanel {
         auto weight = [&](u32 i) {
             u32 term = (start + group) * GROUP + i, r = along_terms ? output : term, c = along_terms ? term : output;
             Real four[4];
-            widen(weights.format, weights.row(r), c / 4 * 4, r < weights.rows ? weights.columns : 0, four);
+            widen(weights.format, weights, r, c / 4 * 4, r < weights.rows ? weights.columns : 0, four);
             return c % 4 == 0 ? four[0] : c % 4 == 1 ? four[1] : c % 4 == 2 ? four[2] : four[3];
         };
 #pragma unroll 1
@@ -159,10 +134,12 @@ template <u32 ACROSS, u32 EACH, u32 GROUPS> struct QuantisedTile {
             }
     }
 
-    INLINE void compute(const ActivationGroup *activations, const Weights &weights, const Real *bias, const View &out) {
+    INLINE void compute(const ActivationGroup *activations, Weights weights, const Real *bias, const Segment *segments, View out) {
+        activations += (u64)enter_segment(segments, weights, out) * (weights.columns / GROUP);
+        if (blockIdx.x * DOWN * EACH >= out.rows) return;
         multiply(activations, weights.columns / GROUP, weights.format, bias, out, [&](u32 first, u32 start, u32 words) {
             outputs.fill(out.columns - first, words, [&](u32 row, u32 word) {
-                return quad(weights.format, weights.row(first + row), start * GROUP + 4 * word);
+                return quad(weights.format, weights, first + row, start * GROUP + 4 * word);
             });
         });
     }
@@ -171,14 +148,14 @@ template <u32 ACROSS, u32 EACH, u32 GROUPS> struct QuantisedTile {
 using WideQuantisedTile = QuantisedTile<16, 4, 4>;
 using NarrowQuantisedTile = QuantisedTile<32, 1, 16>;
 
-EXACT_KERNEL exact_quantised(const ActivationGroup *activations, Weights weights, const Real *bias, View out) {
+EXACT_KERNEL exact_quantised(const ActivationGroup *activations, Weights weights, const Real *bias, const Segment *segments, View out) {
     BLOCK_SHARED(WideQuantisedTile, tile);
-    tile.compute(activations, weights, bias, out);
+    tile.compute(activations, weights, bias, segments, out);
 }
 
-EXACT_KERNEL exact_quantised_narrow(const ActivationGroup *activations, Weights weights, const Real *bias, View out) {
+EXACT_KERNEL exact_quantised_narrow(const ActivationGroup *activations, Weights weights, const Real *bias, const Segment *segments, View out) {
     BLOCK_SHARED(NarrowQuantisedTile, tile);
-    tile.compute(activations, weights, bias, out);
+    tile.compute(activations, weights, bias, segments, out);
 }
 
 // `along_terms` says whether the rows of the weights run along the terms of the sums.

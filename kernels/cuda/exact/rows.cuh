@@ -135,7 +135,7 @@ EXACT_KERNEL exact_embed(Weights table, const u32 *ids, float scale, u32 adds, V
     u32 column = 4 * own_column();
     if (column >= to.columns) return;
     Real values[4], *out = to.row(blockIdx.x) + column;
-    widen(table.format, table.row(ids ? ids[blockIdx.x] : blockIdx.x), column, to.columns, values);
+    widen(table.format, table, ids ? ids[blockIdx.x] : blockIdx.x, column, to.columns, values);
 #pragma unroll
     for (u32 e = 0; e < 4; e++)
         if (column + e < to.columns) out[e] = adds ? out[e] + values[e] * scale : values[e] * scale;

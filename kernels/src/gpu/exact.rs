@@ -11,16 +11,20 @@ mod optimiser;
 mod products;
 mod rows;
 mod stream;
+mod tuned_products;
+mod variants;
+mod weights;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub use arrays::{DeviceArray, DeviceMatrix, DeviceWeights, WeightsView};
+pub use arrays::{DeviceArray, DeviceMatrix};
 pub use attention::{AttentionScratch, BatchSequence, DeviceAttention, DeviceBatch};
 pub use loaded::DeviceError;
 pub use optimiser::{DeviceParameters, ExampleDither};
 pub use products::{DeviceProduct, ProductOutput};
 pub use rows::DeviceNorm;
 pub use stream::GpuStream;
+pub use weights::{DeviceWeights, ExpertSegments, SEGMENT_ROWS, WeightsView};
 
 use known_answers::KnownAnswers;
 use loaded::LoadedDevice;

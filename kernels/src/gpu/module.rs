@@ -30,6 +30,13 @@ const MEMWALK: Source = source!("memwalk");
 const PEAK: Source = source!("peak");
 /// The operators of language models, which need nothing newer than Turing.
 pub(super) const EXACT: &str = include_str!("../../ptx/exact.sm_75.ptx");
+/// The tuned variants of their matrix products.
+const PRODUCTS: Source = source!("products");
+
+/// Returns the tuned products for a device with this compute capability.
+pub(super) fn tuned_products(capability: (i32, i32)) -> &'static str {
+    if capability >= AMPERE { PRODUCTS.ampere } else { PRODUCTS.turing }
+}
 
 /// The depth of a packed matrix panel along the inner dimension, in bytes per row.
 pub(super) const PANEL_BYTES: u32 = 64;
@@ -123,27 +130,28 @@ mod tests {
 
     use sha2::{Digest as _, Sha256};
 
-    /// Hashes a kernel's source followed by every header, as `cuda/build.py` does.
-    fn source_hash(directory: &Path, kernel: &str) -> String {
-        let mut headers = Vec::new();
-        for directory in [directory.to_owned(), directory.join(kernel)] {
-            let entries = fs::read_dir(directory).into_iter().flatten();
-            let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-            paths.retain(|path| path.extension().is_some_and(|ending| ending == "cuh"));
-            paths.sort();
-            headers.extend(paths);
-        }
-        let mut hasher =
-            Sha256::new_with_prefix(fs::read(directory.join(format!("{kernel}.cu"))).unwrap());
-        headers.iter().for_each(|path| hasher.update(fs::read(path).unwrap()));
-        hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    /// Returns a file's text, followed by that of each header that it includes, as `cuda/build.py` does.
+    fn with_headers(path: &Path) -> String {
+        let text = fs::read_to_string(path).unwrap();
+        let included =
+            text.lines().filter_map(|line| line.strip_prefix("#include \"")?.split('"').next());
+        let headers = included.filter(|name| name.ends_with(".cuh"));
+        let rest: String = headers.map(|name| with_headers(&path.with_file_name(name))).collect();
+        text + &rest
+    }
+
+    fn source_hash(directory: &Path, module: &str) -> String {
+        let hash = Sha256::digest(with_headers(&directory.join(format!("{module}.cu"))));
+        hash.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode, which the
     /// mock driver would never reveal.
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
-        let code = super::EXACT;
+        // The conversion of a half to f32 is exact.
+        let code = [super::EXACT, super::PRODUCTS.turing, super::PRODUCTS.ampere].concat();
+        let code = &code.replace("cvt.f32.f16", "");
         let marks = [".ftz", ".approx", ".full", ".f64", ".f16", "atom.global.add.f32"];
         assert_eq!(marks.into_iter().find(|mark| code.contains(mark)), None);
         let named = |operation: &'static str| {
@@ -168,15 +176,16 @@ mod tests {
     #[test]
     fn the_committed_code_is_of_the_present_source() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("cuda");
-        let drilling = [
+        let modules = [
             ("fill", &super::FILL),
             ("igemm", &super::IGEMM),
             ("fgemm", &super::FGEMM),
             ("qmlp", &super::QMLP),
             ("memwalk", &super::MEMWALK),
             ("peak", &super::PEAK),
+            ("products", &super::PRODUCTS),
         ];
-        let both = drilling.into_iter().flat_map(|(name, source)| {
+        let both = modules.into_iter().flat_map(|(name, source)| {
             [(name, source.turing, "sm_75"), (name, source.ampere, "sm_80")]
         });
         for (name, code, target) in both.chain([("exact", super::EXACT, "sm_75")]) {

@@ -79,7 +79,7 @@ fn every_family_with_and_without_adapters() {
 
 #[test]
 fn every_weight_format() {
-    for format in WeightFormat::ON_GPU {
+    for format in WeightFormat::ALL {
         let trial = Trial::stored(format);
         assert_agreement(&trial.name, |device| trial.generate(device).unwrap());
     }

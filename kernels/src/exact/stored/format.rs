@@ -62,15 +62,6 @@ impl WeightFormat {
         Self::Mxfp4,
     ];
 
-    /// The formats that the CUDA kernels decode, which are the first ones of [`Self::ALL`].
-    pub const ON_GPU: [Self; 13] = *Self::ALL.first_chunk().expect("GPUs have fewer formats");
-
-    /// Whether the CUDA kernels decode this format.
-    #[must_use]
-    pub const fn runs_on_gpu(self) -> bool {
-        (self as usize) < Self::ON_GPU.len()
-    }
-
     /// Returns the number of weights in a block, and the block's size in bytes.
     #[inline(always)]
     #[must_use]

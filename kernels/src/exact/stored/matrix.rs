@@ -67,15 +67,9 @@ impl<'a> StoredMatrix<'a> {
         self.columns
     }
 
-    /// Yields the matrix's bytes in consecutive pieces, with the rows in their natural order.
-    pub(crate) fn natural_order(&self) -> impl Iterator<Item = &'a [u8]> {
-        let is_natural = self.interleaved_head == 0;
-        let rows = (0..if is_natural { 0 } else { self.rows() }).map(|row| self.row(row));
-        rows.chain(is_natural.then_some(self.bytes))
-    }
-
+    /// Returns the bytes of a row, which is counted in the natural order.
     #[inline(always)]
-    pub(super) fn row(&self, row: usize) -> &'a [u8] {
+    pub(crate) fn row(&self, row: usize) -> &'a [u8] {
         let stored = match self.interleaved_head {
             0 => row,
             width => row / width * width + row % (width / 2) * 2 + row % width / (width / 2),

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use crate::cuda::memory::DeviceBuffer;
 
 use super::loaded::LoadedDevice;
-use crate::exact::WeightFormat;
 
 /// A number of four bytes, for which every bit pattern is valid.
 pub trait Word: Copy + sealed::Sealed {}
@@ -51,27 +50,6 @@ pub struct DeviceMatrix<'a, T = f32> {
     pub(super) columns: u32,
     pub(super) stride: u32,
     array: PhantomData<&'a T>,
-}
-
-/// A weight matrix in its file's format, with its rows in their natural order.
-#[derive(Debug)]
-pub struct DeviceWeights {
-    pub(super) words: DeviceArray<u32>,
-    pub(super) format: WeightFormat,
-    pub(super) shape: [usize; 2],
-}
-
-/// A view of weights of any format, with the layout of `Weights` in `cuda/exact/weights.cuh`.
-#[derive(Debug, Clone, Copy)]
-#[repr(C)]
-pub struct WeightsView<'a> {
-    address: u64,
-    pub(super) rows: u32,
-    pub(super) columns: u32,
-    row_bytes: u32,
-    /// The index of the format in [`WeightFormat::ALL`].
-    format: u32,
-    array: PhantomData<&'a u32>,
 }
 
 /// Converts a dimension, which the limits of a valid model keep far below 2³².
@@ -169,44 +147,5 @@ impl<'a> DeviceMatrix<'a> {
     pub(super) const fn as_words(self) -> DeviceMatrix<'a, u32> {
         let Self { address, rows, columns, stride, .. } = self;
         DeviceMatrix { address, rows, columns, stride, array: PhantomData }
-    }
-}
-
-impl DeviceWeights {
-    #[must_use]
-    pub fn view(&self) -> WeightsView<'_> {
-        let [rows, columns] = self.shape;
-        let format = WeightFormat::ALL.iter().position(|format| *format == self.format);
-        WeightsView {
-            address: self.words.address(),
-            rows: dimension(rows),
-            columns: dimension(columns),
-            row_bytes: dimension(self.format.row_bytes(columns).unwrap_or(0)),
-            format: dimension(format.unwrap_or(0)),
-            array: PhantomData,
-        }
-    }
-}
-
-impl WeightsView<'_> {
-    #[must_use]
-    pub const fn rows(&self) -> usize {
-        self.rows as usize
-    }
-
-    #[must_use]
-    pub const fn columns(&self) -> usize {
-        self.columns as usize
-    }
-
-    #[must_use]
-    pub const fn format(&self) -> WeightFormat {
-        WeightFormat::ALL[self.format as usize]
-    }
-}
-
-impl<'a> From<DeviceMatrix<'a>> for WeightsView<'a> {
-    fn from(DeviceMatrix { address, rows, columns, stride, .. }: DeviceMatrix<'a>) -> Self {
-        Self { address, rows, columns, row_bytes: 4 * stride, format: 0, array: PhantomData }
     }
 }

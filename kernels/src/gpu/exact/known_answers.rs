@@ -5,13 +5,14 @@
 
 use matrixai_protocol::philox::Draw;
 
-use super::arrays::{DeviceArray, DeviceMatrix, DeviceWeights};
+use super::arrays::{DeviceArray, DeviceMatrix};
 use super::attention::{AttentionScratch, BatchSequence, DeviceAttention, DeviceBatch};
 use super::loaded::DeviceError;
 use super::optimiser::{DeviceParameters, ExampleDither};
 use super::products::{DeviceProduct, ProductOutput};
 use super::rows::DeviceNorm;
 use super::stream::GpuStream;
+use super::weights::DeviceWeights;
 use crate::exact::{Activation, AdamStep, PAGE_TOKENS, StoredMatrix, WeightFormat};
 
 /// The length of the array that each case overwrites, and of the inputs.
@@ -66,11 +67,17 @@ impl KnownAnswers {
         let mut draw = Draw::new(&[0; 32], 0);
         let inputs: Vec<f32> =
             (0..INPUTS).map(|_| f32::from(draw.next_u32() as i16) / 9_001.0).collect();
-        let weights = WeightFormat::ON_GPU.map(|format| {
+        let weights = WeightFormat::ALL.map(|format| {
             // The mask keeps every half and every f32 between 2⁻³¹ and 1 in magnitude.
             let half = |_| (draw.next_u32() as u16 & 0xbbff | 0x3000).to_le_bytes();
             let halves = WEIGHTS[0] * format.row_bytes(WEIGHTS[1]).unwrap_or(0) / 2;
-            let bytes: Vec<u8> = (0..halves).flat_map(half).collect();
+            let mut bytes: Vec<u8> = (0..halves).flat_map(half).collect();
+            if format == WeightFormat::Mxfp4 {
+                bytes
+                    .iter_mut()
+                    .step_by(format.block().1)
+                    .for_each(|scale| *scale = 120 + *scale % 8);
+            }
             on.weights(&StoredMatrix::new(format, &bytes, WEIGHTS[1]))
         });
         let mut batches: [DeviceBatch; 2] = Default::default();

@@ -7,8 +7,11 @@ use std::task::{Context, Poll, Waker};
 use crate::cuda::error::CudaError;
 use crate::cuda::module::Module;
 
-use crate::exact::WeightFormat;
-use crate::gpu::{DriverError, device::Device, module::EXACT};
+use crate::gpu::module::{EXACT, tuned_products};
+use crate::gpu::{DriverError, device::Device};
+
+/// The modules without which a device is useless.
+const REQUIRED_MODULES: [&str; 1] = [EXACT];
 
 /// The reason why a GPU cannot compute for a model.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -16,9 +19,6 @@ pub enum DeviceError {
     /// This failure affects only the model that met it.
     #[error("the GPU has too little free memory")]
     OutOfMemory,
-    /// This failure also affects only the model that met it.
-    #[error("GPUs do not support weights in the format {0:?}: run this model on the CPU")]
-    UnsupportedFormat(WeightFormat),
     /// No context could be created, as on a GPU that another process holds exclusively.
     #[error("the GPU cannot be opened: {0}")]
     Unavailable(DriverError),
@@ -60,8 +60,10 @@ pub(super) struct LoadedDevice {
     failure: OnceLock<DeviceError>,
     /// The tasks that wait for the device to be withdrawn.
     waiting: Mutex<Vec<Waker>>,
-    // The module is declared first, so that it is unloaded before the context is released.
-    _module: Module,
+    /// Whether the driver has compiled the tuned products.
+    pub(super) has_tuned_products: bool,
+    // The modules are declared first, so that they are unloaded before the context is released.
+    _modules: Vec<Module>,
     pub(super) device: Device,
 }
 
@@ -69,19 +71,19 @@ impl LoadedDevice {
     pub(super) fn open(ordinal: u32, share: f64) -> Result<Self, DeviceError> {
         let device =
             Device::new(ordinal).map_err(|error| DeviceError::Unavailable(error.into()))?;
-        let (module, mut kernels) = (Module::from_ptx(EXACT, &[])?, BTreeMap::new());
-        for (name, parameters) in declarations() {
-            let handle = module.get_function(name)?.to_raw().expose_provenance();
-            let parameters = parameters.split(',').map(parameter_bytes).collect();
-            kernels.insert(name, LoadedKernel { handle, parameters });
+        let (mut modules, mut kernels) = (Vec::new(), BTreeMap::new());
+        for ptx in REQUIRED_MODULES {
+            modules.push(load(ptx, &mut kernels)?);
         }
+        modules.extend(load(tuned_products(device.capability), &mut kernels).ok());
         let (idle_ratio, failure) = (share.recip() - 1.0, OnceLock::new());
         Ok(Self {
             kernels,
             idle_ratio,
             failure,
             waiting: Mutex::default(),
-            _module: module,
+            has_tuned_products: modules.len() > REQUIRED_MODULES.len(),
+            _modules: modules,
             device,
         })
     }
@@ -118,13 +120,28 @@ impl Drop for LoadedDevice {
     }
 }
 
-pub(super) fn kernel_names() -> impl Iterator<Item = &'static str> {
-    declarations().map(|(name, _)| name)
+/// Compiles a module, and adds its kernels to the table.
+fn load(
+    ptx: &'static str,
+    kernels: &mut BTreeMap<&'static str, LoadedKernel>,
+) -> Result<Module, CudaError> {
+    let (module, mut own) = (Module::from_ptx(ptx, &[])?, BTreeMap::new());
+    for (name, parameters) in declarations(ptx) {
+        let handle = module.get_function(name)?.to_raw().expose_provenance();
+        let parameters = parameters.split(',').map(parameter_bytes).collect();
+        own.insert(name, LoadedKernel { handle, parameters });
+    }
+    kernels.append(&mut own);
+    Ok(module)
 }
 
-/// Yields the name and the parameter list of each kernel in the PTX.
-fn declarations() -> impl Iterator<Item = (&'static str, &'static str)> {
-    EXACT.split(".entry ").skip(1).filter_map(|text| text.split_once(')')?.0.split_once('('))
+pub(super) fn kernel_names() -> impl Iterator<Item = &'static str> {
+    REQUIRED_MODULES.into_iter().flat_map(declarations).map(|(name, _)| name)
+}
+
+/// Yields the name and the parameter list of each kernel in a module.
+fn declarations(ptx: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    ptx.split(".entry ").skip(1).filter_map(|text| text.split_once(')')?.0.split_once('('))
 }
 
 /// Returns the size of a parameter that is declared as `.b8 name[N]`, or as a number of 32 or 64

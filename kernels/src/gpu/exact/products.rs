@@ -1,16 +1,16 @@
-//! The launches of matrix products (`cuda/exact/product.cuh` and `quantised.cuh`).
+//! Matrix products, and the launches of their baseline (`cuda/exact/product.cuh` and `quantised.cuh`).
 
-use super::arrays::{DeviceArray, DeviceMatrix, WeightsView};
+use super::arrays::{DeviceArray, DeviceMatrix};
 use super::stream::{GpuStream, THREADS};
-use crate::exact::WeightFormat;
+use super::tuned_products::{self, Activations, GROUP_WORDS, LAYERS_MAX, Layer};
+use super::variants::{TunedKernel, TunedProduct, Variant};
+use super::weights::{ExpertSegments, WeightsView};
+use crate::exact::{GROUP, WeightFormat};
 
 /// The rows and columns of the kernels' tiles.
 const WIDE: [usize; 2] = [128, 64];
 const WIDE_QUANTISED: [usize; 2] = [64, 64];
 const NARROW: [usize; 2] = [8, 32];
-/// The number of activations in a group, and the words that the quantised group takes.
-const GROUP: usize = 32;
-const GROUP_WORDS: usize = 12;
 
 /// The way in which a product enters its output.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +44,7 @@ struct ProductArguments<'a> {
     out: DeviceMatrix<'a>,
     bias: u64,
     ends: u64,
+    segments: u64,
     along_terms: [u32; 2],
     terms: u32,
     epilogue: u32,
@@ -79,6 +80,27 @@ impl GpuStream {
         output: ProductOutput<'_>,
         out: DeviceMatrix<'_>,
     ) {
+        if let (ProductOutput::Overwrite(bias), [true, true]) = (output, product.along_terms)
+            && !product.right.format().is_quantised()
+        {
+            return self.project(
+                product.left,
+                [(product.right, bias)],
+                &mut DeviceArray::default(),
+                out,
+            );
+        }
+        self.multiply_floats(product, output, None, out);
+    }
+
+    /// Queues the baseline of a product of floats.
+    fn multiply_floats(
+        &self,
+        product: DeviceProduct<'_>,
+        output: ProductOutput<'_>,
+        segments: Option<ExpertSegments<'_>>,
+        out: DeviceMatrix<'_>,
+    ) {
         let DeviceProduct { left, right, along_terms, ends } = product;
         let operands = [left.into(), right];
         let [[rows, terms], [columns, right_terms]] = [0, 1].map(|i| {
@@ -99,17 +121,20 @@ impl GpuStream {
             out,
             bias: bias.map_or(0, |bias| bias.list(out.columns())),
             ends: ends.map_or(0, |ends| ends.address),
+            segments: segments.map_or(0, |segments| segments.address()),
             along_terms: along_terms.map(u32::from),
             terms,
             epilogue,
             scale,
         };
         let (kernel, tile) = match right.format() {
-            _ if out.rows() <= NARROW[0] => ("exact_product_narrow", NARROW),
+            _ if ExpertSegments::tokens(segments, out) <= NARROW[0] => {
+                ("exact_product_narrow", NARROW)
+            }
             WeightFormat::F32 => ("exact_product", WIDE),
             _ => ("exact_product_stored", WIDE),
         };
-        self.launch(kernel, grid(out, tile), &[&arguments]);
+        self.launch(kernel, grid(out, segments, tile), &[&arguments]);
     }
 
     /// Writes x · Wᵀ for each of the matrices W, plus its bias, to consecutive columns of `out`,
@@ -121,28 +146,91 @@ impl GpuStream {
         groups: &mut DeviceArray<u32>,
         out: DeviceMatrix<'_>,
     ) {
-        let (mut first, mut is_quantised) = (0, false);
-        for (weights, bias) in layers {
+        self.project_segments(x, None, &Vec::from_iter(layers), groups, out);
+    }
+
+    /// Works like [`GpuStream::project`] without biases, but multiplies each segment of rows by its
+    /// own expert's matrices. The weights must come from [`GpuStream::stacked_weights`].
+    pub fn project_experts<'a>(
+        &self,
+        x: DeviceMatrix<'_>,
+        segments: ExpertSegments<'_>,
+        layers: impl IntoIterator<Item = WeightsView<'a>>,
+        groups: &mut DeviceArray<u32>,
+        out: DeviceMatrix<'_>,
+    ) {
+        let layers: Vec<_> = layers.into_iter().map(|weights| (weights, None)).collect();
+        self.project_segments(x, Some(segments), &layers, groups, out);
+    }
+
+    fn project_segments(
+        &self,
+        x: DeviceMatrix<'_>,
+        segments: Option<ExpertSegments<'_>>,
+        layers: &[Layer<'_>],
+        groups: &mut DeviceArray<u32>,
+        out: DeviceMatrix<'_>,
+    ) {
+        let agrees = |(weights, _): &Layer<'_>| x.shape() == [out.rows, weights.columns];
+        assert!(layers.iter().all(agrees), "the factors of a product agree");
+        if layers.iter().any(|(weights, _)| weights.format().is_quantised()) {
+            self.quantise(x, 0, groups);
+        }
+        let (mut first, tokens) = (0, ExpertSegments::tokens(segments, out));
+        let alike = layers.chunk_by(|(one, _), (next, _)| one.has_rows_like(*next));
+        for layers in alike.flat_map(|layers| layers.chunks(LAYERS_MAX)) {
+            let (format, outputs) =
+                (layers[0].0.format(), layers.iter().map(|of| of.0.rows()).sum::<usize>());
+            let out = out.column_range(first..first + outputs);
+            first += outputs;
+            let baseline = |out: DeviceMatrix<'_>| {
+                self.project_baseline((x, groups.address()), segments, layers, out)
+            };
+            let Some(kernel) = tuned_products::kernel_for(layers, tokens) else {
+                baseline(out);
+                continue;
+            };
+            let activations = match format.is_quantised() {
+                true => Activations::quantised(groups.address(), x.columns()),
+                false => Activations::floats(x),
+            };
+            let product =
+                TunedProduct { kernel, format, shape: [out.rows(), outputs, x.columns()] };
+            self.run_product(product, out, |variant, out| match variant {
+                Variant::Baseline => baseline(out),
+                Variant::Tuned => self.project_tuned(activations, segments, layers, out),
+            });
+        }
+    }
+
+    /// `groups` is the address of the quantised form of `x`, which quantised weights need.
+    fn project_baseline(
+        &self,
+        (x, groups): (DeviceMatrix<'_>, u64),
+        segments: Option<ExpertSegments<'_>>,
+        layers: &[Layer<'_>],
+        out: DeviceMatrix<'_>,
+    ) {
+        let mut first = 0;
+        for &(weights, bias) in layers {
             let out = out.column_range(first..first + weights.rows());
             first += weights.rows();
             if !weights.format().is_quantised() {
-                self.multiply(
-                    DeviceProduct::of(x, weights, true),
-                    ProductOutput::Overwrite(bias),
-                    out,
-                );
+                let product = DeviceProduct::of(x, weights, true);
+                self.multiply_floats(product, ProductOutput::Overwrite(bias), segments, out);
                 continue;
             }
-            assert!(x.shape() == [out.rows, weights.columns], "the factors of a product agree");
-            if !std::mem::replace(&mut is_quantised, true) {
-                self.quantise(x, groups);
-            }
-            let (kernel, tile) = match x.rows() <= NARROW[0] {
+            let (kernel, tile) = match ExpertSegments::tokens(segments, out) <= NARROW[0] {
                 true => ("exact_quantised_narrow", NARROW),
                 false => ("exact_quantised", WIDE_QUANTISED),
             };
             let bias = bias.map_or(0, |bias| bias.list(out.columns()));
-            self.launch(kernel, grid(out, tile), &[&groups.address(), &weights, &bias, &out]);
+            let list = segments.map_or(0, |segments| segments.address());
+            self.launch(
+                kernel,
+                grid(out, segments, tile),
+                &[&groups, &weights, &bias, &list, &out],
+            );
         }
     }
 
@@ -162,23 +250,53 @@ impl GpuStream {
         if is_transposed && weights.format().is_quantised() {
             return self.project(x, [(weights, bias)], groups, out);
         }
-        self.quantise(x, groups);
-        let (along_terms, bias) =
-            (u32::from(is_transposed), bias.map_or(0, |bias| bias.list(out.columns())));
-        self.launch(
-            "exact_int8",
-            grid(out, WIDE_QUANTISED),
-            &[&groups.address(), &weights, &along_terms, &bias, &out],
-        );
+        let scratch_words = tuned_products::requantised_words(weights);
+        let scratch = self.quantise(x, scratch_words, groups);
+        let (groups, format) = (groups.address(), weights.format());
+        let shape = [x.rows(), out.columns(), x.columns()];
+        let product = TunedProduct { kernel: TunedKernel::Int8, format, shape };
+        self.run_product(product, out, |variant, out| match variant {
+            Variant::Baseline => {
+                let (along_terms, grid) =
+                    (u32::from(is_transposed), grid(out, None, WIDE_QUANTISED));
+                let bias = bias.map_or(0, |bias| bias.list(out.columns()));
+                self.launch("exact_int8", grid, &[&groups, &weights, &along_terms, &bias, &out]);
+            }
+            Variant::Tuned => {
+                let activations = Activations::quantised(groups, x.columns());
+                self.multiply_requantised(
+                    activations,
+                    (weights, bias),
+                    is_transposed,
+                    scratch,
+                    out,
+                );
+            }
+        });
     }
 
-    fn quantise(&self, x: DeviceMatrix<'_>, groups: &mut DeviceArray<u32>) {
-        self.fit(groups, x.rows() * x.columns().div_ceil(GROUP) * GROUP_WORDS);
+    /// Quantises `x` into `groups`, and returns the address of `spare_words` further words there.
+    fn quantise(
+        &self,
+        x: DeviceMatrix<'_>,
+        spare_words: usize,
+        groups: &mut DeviceArray<u32>,
+    ) -> u64 {
+        // The spare words start at a cache line.
+        let words = x.rows() * x.columns().div_ceil(GROUP) * GROUP_WORDS;
+        let spare = if spare_words == 0 { words } else { words.next_multiple_of(32) };
+        self.fit(groups, spare + spare_words);
         let strips = x.columns().div_ceil(4 * THREADS);
         self.launch("exact_quantise", [x.rows(), strips, 1], &[&x, &groups.address()]);
+        groups.address() + 4 * spare as u64
     }
 }
 
-fn grid(out: DeviceMatrix<'_>, [rows, columns]: [usize; 2]) -> [usize; 3] {
-    [out.rows().div_ceil(rows), out.columns().div_ceil(columns), 1]
+fn grid(
+    out: DeviceMatrix<'_>,
+    segments: Option<ExpertSegments<'_>>,
+    [rows, columns]: [usize; 2],
+) -> [usize; 3] {
+    let tokens = ExpertSegments::tokens(segments, out);
+    [tokens.div_ceil(rows), out.columns().div_ceil(columns), ExpertSegments::count(segments)]
 }

@@ -2,8 +2,9 @@
 //!
 //! The entries of a list of rows or ids are on the device, so the caller must keep them in range.
 
-use super::arrays::{DeviceArray, DeviceMatrix, WeightsView, dimension};
+use super::arrays::{DeviceArray, DeviceMatrix, dimension};
 use super::stream::{GpuStream, THREADS};
+use super::weights::WeightsView;
 use crate::exact::Activation;
 
 /// The number of rows that a block handles if each takes half a warp.

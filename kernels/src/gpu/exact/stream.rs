@@ -15,9 +15,8 @@ use crate::cuda::memory::{DeviceBuffer, LockedBuffer};
 use crate::cuda::stream::{Stream, StreamFlags};
 use crate::cuda::sys::{self, CUresult, CUstream};
 
-use super::arrays::{Allocation, DeviceArray, DeviceMatrix, DeviceWeights, Word, dimension};
+use super::arrays::{Allocation, DeviceArray, DeviceMatrix, Word, dimension};
 use super::loaded::{DeviceError, LoadedDevice};
-use crate::exact::StoredMatrix;
 use crate::gpu::DriverError;
 use crate::throttle::Stopped;
 
@@ -174,22 +173,6 @@ impl GpuStream {
         array
     }
 
-    /// Copies a weight matrix to the device without converting it. The stream fails if GPUs do not
-    /// support its format.
-    #[must_use]
-    pub fn weights(&self, matrix: &StoredMatrix<'_>) -> DeviceWeights {
-        if !matrix.format().runs_on_gpu() {
-            self.failure.get_or_init(|| DeviceError::UnsupportedFormat(matrix.format()));
-        }
-        let (mut words, mut offset) = (DeviceArray::default(), 0);
-        self.fit(&mut words, matrix.natural_order().map(<[u8]>::len).sum::<usize>().div_ceil(4));
-        for bytes in matrix.natural_order() {
-            self.send(bytes, words.address() + offset);
-            offset += bytes.len() as u64;
-        }
-        DeviceWeights { words, format: matrix.format(), shape: [matrix.rows(), matrix.columns()] }
-    }
-
     /// Waits for all queued work, and copies results to the host. Up to 64 MiB take one wait.
     ///
     /// # Errors
@@ -250,7 +233,7 @@ impl GpuStream {
         });
     }
 
-    fn send(&self, bytes: &[u8], address: u64) {
+    pub(super) fn send(&self, bytes: &[u8], address: u64) {
         let staging = &mut *self.staging();
         staging.busy_since.get_or_insert_with(Instant::now);
         let addresses = (address..).step_by(PINNED_BYTES_MIN);
