@@ -5,5 +5,6 @@
 mod agreement;
 mod faults;
 mod objectives;
+mod products;
 mod support;
 mod traffic;

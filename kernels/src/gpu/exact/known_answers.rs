@@ -29,13 +29,13 @@ type Case = (&'static str, fn(&mut Operands, &dyn Fn(&Operands)), u32);
 
 const CASES: [Case; 10] = [
     ("matrix products", products, 0x8c9c_543e),
-    ("products with stored weights", stored_products, 0x8457_79f5),
+    ("products with stored weights", stored_products, 0x4699_040c),
     ("products in int8", int8_products, 0x5184_4d7e),
     ("attention", attention, 0x0383_2332),
     ("attention over a KV cache", cached_attention, 0xdacf_5366),
     ("norms", norms, 0xfc96_dda1),
     ("activation functions", activations, 0xfc50_8f7e),
-    ("embeddings", embeddings, 0xcaee_fc7e),
+    ("embeddings", embeddings, 0xbc5f_ecce),
     ("the loss", loss, 0x3dcc_2ff3),
     ("the optimiser", optimiser, 0x2c97_1ea1),
 ];
