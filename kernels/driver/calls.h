@@ -12,6 +12,8 @@ CALL(3, cuEventElapsedTime) CALL(1, cuEventQuery) CALL(2, cuEventRecord) CALL(1,
 CALL(3, cuExternalMemoryGetMappedBuffer) CALL(3, cuFuncGetAttribute) CALL(3, cuFuncSetAttribute)
 CALL(2, cuFuncSetCacheConfig) CALL(2, cuFuncSetSharedMemConfig) CALL(5, cuGraphAddKernelNode) CALL(2, cuGraphCreate)
 CALL(3, cuGraphDebugDotPrint) CALL(1, cuGraphDestroy) CALL(4, cuGraphGetEdges) CALL(3, cuGraphGetNodes)
+CALL(1, cuGraphExecDestroy) CALL(3, cuGraphExecKernelNodeSetParams) CALL(3, cuGraphInstantiateWithFlags)
+CALL(2, cuGraphLaunch)
 CALL(2, cuGraphKernelNodeGetParams) CALL(2, cuGraphNodeGetType) CALL(2, cuImportExternalMemory) CALL(1, cuInit)
 CALL(3, cuLaunchHostFunc) CALL(11, cuLaunchKernel) CALL(8, cuLinkAddData_v2) CALL(3, cuLinkComplete)
 CALL(4, cuLinkCreate_v2) CALL(1, cuLinkDestroy) CALL(4, cuMemAdvise) CALL(3, cuMemAllocAsync)

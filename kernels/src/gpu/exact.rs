@@ -5,7 +5,10 @@
 
 mod arrays;
 mod attention;
+mod graphs;
 mod known_answers;
+mod launch_list;
+mod launch_queue;
 mod loaded;
 mod optimiser;
 mod products;

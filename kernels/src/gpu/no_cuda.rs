@@ -246,6 +246,9 @@ pub(crate) mod sys {
     use std::ffi::c_void;
 
     pub(crate) type CUstream = *mut c_void;
+    pub(crate) type CUgraph = *mut c_void;
+    pub(crate) type CUgraphExec = *mut c_void;
+    pub(crate) type CUgraphNode = *mut c_void;
     pub(crate) type cudaError_enum = CUresult;
 
     #[derive(Clone, Copy, PartialEq, Eq)]
@@ -262,6 +265,19 @@ pub(crate) mod sys {
         pub(crate) bytes: [u8; 16],
     }
 
+    pub(crate) struct CUDA_KERNEL_NODE_PARAMS {
+        pub(crate) func: *mut c_void,
+        pub(crate) gridDimX: u32,
+        pub(crate) gridDimY: u32,
+        pub(crate) gridDimZ: u32,
+        pub(crate) blockDimX: u32,
+        pub(crate) blockDimY: u32,
+        pub(crate) blockDimZ: u32,
+        pub(crate) sharedMemBytes: u32,
+        pub(crate) kernelParams: *mut *mut c_void,
+        pub(crate) extra: *mut *mut c_void,
+    }
+
     macro_rules! driver_calls {
         ($($name:ident($($parameter:ty),*);)*) => {$(
             pub(crate) const unsafe fn $name($(_: $parameter),*) -> CUresult {
@@ -273,6 +289,13 @@ pub(crate) mod sys {
     driver_calls! {
         cuDeviceGetUuid(*mut CUuuid, i32);
         cuFuncSetAttribute(*mut c_void, CUfunction_attribute_enum, i32);
+        cuGraphCreate(*mut CUgraph, u32);
+        cuGraphAddKernelNode(*mut CUgraphNode, CUgraph, *const CUgraphNode, usize, *const CUDA_KERNEL_NODE_PARAMS);
+        cuGraphInstantiateWithFlags(*mut CUgraphExec, CUgraph, u64);
+        cuGraphExecKernelNodeSetParams(CUgraphExec, CUgraphNode, *const CUDA_KERNEL_NODE_PARAMS);
+        cuGraphLaunch(CUgraphExec, CUstream);
+        cuGraphExecDestroy(CUgraphExec);
+        cuGraphDestroy(CUgraph);
         cuMemsetD32Async(u64, u32, usize, CUstream);
         cuMemcpyDtoHAsync_v2(*mut c_void, u64, usize, CUstream);
         cuMemcpyHtoDAsync_v2(u64, *const c_void, usize, CUstream);

@@ -49,6 +49,7 @@ pub struct DeviceMatrix<'a, T = f32> {
     pub(super) rows: u32,
     pub(super) columns: u32,
     pub(super) stride: u32,
+    padding: u32,
     array: PhantomData<&'a T>,
 }
 
@@ -61,6 +62,7 @@ impl Drop for Allocation {
     fn drop(&mut self) {
         // Memory is freed in the calling thread's context.
         self.device.device.make_current().ok();
+        self.device.queues.flush_all();
     }
 }
 
@@ -95,6 +97,7 @@ impl<T> DeviceArray<T> {
             rows: dimension(range.len().checked_div(columns).unwrap_or(0)),
             columns: dimension(columns),
             stride: dimension(columns),
+            padding: 0,
             array: PhantomData,
         }
     }
@@ -146,6 +149,6 @@ impl<'a> DeviceMatrix<'a> {
     /// Views the same memory as integers.
     pub(super) const fn as_words(self) -> DeviceMatrix<'a, u32> {
         let Self { address, rows, columns, stride, .. } = self;
-        DeviceMatrix { address, rows, columns, stride, array: PhantomData }
+        DeviceMatrix { address, rows, columns, stride, padding: 0, array: PhantomData }
     }
 }

@@ -8,6 +8,8 @@ use crate::exact::PAGE_TOKENS;
 
 /// The number of queries, keys and elements of a head in a tile.
 const SIDE: usize = 64;
+/// The number of rows up to which a sequence counts as decoding, which includes drafted tokens.
+const DECODING_ROWS_MAX: usize = 8;
 
 /// Consecutive tokens of one sequence.
 #[derive(Debug, Clone, Copy)]
@@ -173,6 +175,7 @@ impl GpuStream {
         batch.rows = ids.len();
         assert!(slots.is_empty() || slots.len() == batch.rows, "all sequences have pages, or none");
         self.upload(&[ids, positions, heads, slots, tables].concat(), &mut batch.lists);
+        self.set_decoding(batch.pages_needed > 0 && batch.rows_max <= DECODING_ROWS_MAX);
     }
 
     /// Applies RoPE to the heads in `x`. A row of `angles` holds one position's cosines and then its

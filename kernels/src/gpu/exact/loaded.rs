@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use crate::cuda::error::CudaError;
 use crate::cuda::module::Module;
 
+use super::launch_queue::LaunchQueues;
 use crate::gpu::module::{EXACT, tuned_products};
 use crate::gpu::{DriverError, device::Device};
 
@@ -57,6 +58,7 @@ pub(super) struct LoadedDevice {
     pub(super) kernels: BTreeMap<&'static str, LoadedKernel>,
     /// The ratio of idle time to working time, which limits the GPU's duty cycle.
     pub(super) idle_ratio: f64,
+    pub(super) queues: LaunchQueues,
     failure: OnceLock<DeviceError>,
     /// The tasks that wait for the device to be withdrawn.
     waiting: Mutex<Vec<Waker>>,
@@ -82,6 +84,7 @@ impl LoadedDevice {
             idle_ratio,
             failure,
             waiting: Mutex::default(),
+            queues: LaunchQueues::default(),
             has_tuned_products: modules.len() > REQUIRED_MODULES.len(),
             _modules: modules,
             device,

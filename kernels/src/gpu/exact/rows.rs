@@ -29,6 +29,7 @@ struct NormArgument {
     width: u32,
     has_offset: u32,
     epsilon: f32,
+    padding: u32,
 }
 
 impl DeviceNorm<'_> {
@@ -42,6 +43,7 @@ impl DeviceNorm<'_> {
             width: dimension(width),
             has_offset: self.has_offset.into(),
             epsilon: self.epsilon,
+            padding: 0,
         };
         (argument, x.len() / width)
     }

@@ -3,19 +3,20 @@
 //! Queuing work never fails. The first error is recorded, all later work is skipped, and the next
 //! wait returns `Stopped`. A failure therefore cannot be overlooked, since every result needs a wait.
 //! Copies pass through pinned memory, because the driver would otherwise wait for the device.
+//! The launches of a decoding step are deferred, as `launch_queue.rs` describes.
 #![allow(unsafe_code)]
 
-use std::ffi::c_void;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
-use std::{ptr, slice, thread};
+use std::{slice, thread};
 
 use crate::cuda::memory::{DeviceBuffer, LockedBuffer};
 use crate::cuda::stream::{Stream, StreamFlags};
 use crate::cuda::sys::{self, CUresult, CUstream};
 
 use super::arrays::{Allocation, DeviceArray, DeviceMatrix, Word, dimension};
+use super::launch_queue::{LaunchQueue, lock};
 use super::loaded::{DeviceError, LoadedDevice};
 use crate::gpu::DriverError;
 use crate::throttle::Stopped;
@@ -26,14 +27,16 @@ pub(super) const THREADS: usize = 256;
 const PINNED_BYTES_MIN: usize = 1 << 20;
 const PINNED_BYTES_MAX: usize = 64 << 20;
 
-/// A value that is passed to a kernel. Its layout must be that of the kernel's parameter.
+/// A value that is passed to a kernel. Its layout must be that of the kernel's parameter. It should
+/// have no implicit padding, whose arbitrary bytes would make equal launches appear to differ.
 pub(super) trait Argument {}
 impl<T: Copy> Argument for T {}
 
 /// A queue of work on one GPU. Its methods panic if the shapes of their operands do not agree.
 #[derive(Debug)]
 pub struct GpuStream {
-    // The stream and the pinned memory are declared first, so that the context outlives them.
+    // The graphs, the stream and the pinned memory are declared first, so that the context outlives them.
+    queue: Arc<Mutex<LaunchQueue>>,
     stream: Option<Stream>,
     staging: Mutex<Staging>,
     pub(super) device: Arc<LoadedDevice>,
@@ -87,6 +90,7 @@ impl<T: Word> DeviceArray<T> {
 impl GpuStream {
     pub(super) fn new(device: &Arc<LoadedDevice>) -> Self {
         let mut opened = Self {
+            queue: Arc::default(),
             stream: None,
             staging: Mutex::default(),
             device: Arc::clone(device),
@@ -94,6 +98,9 @@ impl GpuStream {
             is_rehearsing: AtomicBool::new(false),
         };
         opened.stream = opened.attempt(|| Ok(Stream::new(StreamFlags::NON_BLOCKING, None)?));
+        if let Some(stream) = &opened.stream {
+            device.queues.register(&opened.queue, stream.as_inner());
+        }
         opened
     }
 
@@ -218,19 +225,21 @@ impl GpuStream {
         let kernel = &self.device.kernels[name];
         let sizes = arguments.iter().map(|argument| size_of_val(*argument));
         assert!(sizes.eq(kernel.parameters.iter().copied()), "the arguments suit {name}");
-        if grid.contains(&0) || self.is_rehearsing.load(Ordering::Relaxed) {
+        let is_skipped = self.is_rehearsing.load(Ordering::Relaxed) || self.failure().is_some();
+        if grid.contains(&0) || is_skipped {
             return;
         }
-        let address = |argument: &&dyn Argument| ptr::from_ref(*argument).cast_mut().cast();
-        let mut addresses: Vec<*mut c_void> = arguments.iter().map(address).collect();
-        let (function, list) =
-            (ptr::with_exposed_provenance_mut(kernel.handle), addresses.as_mut_ptr());
-        let ([x, y, z], threads) = (grid.map(dimension), dimension(THREADS));
-        // SAFETY: the driver copies the arguments, whose sizes are right, before it returns. A kernel
-        // can reach only device memory.
-        self.call(|on| unsafe {
-            sys::cuLaunchKernel(function, x, y, z, threads, 1, 1, 0, on, list, ptr::null_mut())
-        });
+        let (launch, make_current) =
+            ((kernel.handle, grid.map(dimension)), || Ok(self.device.device.make_current()?));
+        let pushed = lock(&self.queue).push(launch, arguments, make_current);
+        pushed.unwrap_or_else(|error| self.record(error.into()));
+    }
+
+    /// Says whether the launches until the next wait are a decoding step, whose kernels are so short
+    /// that the host could not launch them one by one as fast as they run.
+    pub(super) fn set_decoding(&self, is_decoding: bool) {
+        self.attempt(|| Ok(lock(&self.queue).flush()?));
+        lock(&self.queue).restart(is_decoding);
     }
 
     pub(super) fn send(&self, bytes: &[u8], address: u64) {
@@ -264,6 +273,7 @@ impl GpuStream {
     }
 
     fn wait(&self, staging: &mut Staging) -> Result<(), Stopped> {
+        self.set_decoding(false);
         // Copies that were queued before a failure may still use the pinned memory.
         if let Some(stream) = &self.stream {
             let waited = self.device.device.make_current().and_then(|()| stream.synchronize());
@@ -277,13 +287,16 @@ impl GpuStream {
     }
 
     fn staging(&self) -> MutexGuard<'_, Staging> {
-        self.staging.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.staging)
     }
 
-    /// Makes a call that cust does not wrap.
+    /// Makes a call that cust does not wrap, after all deferred launches.
     fn call(&self, call: impl FnOnce(CUstream) -> CUresult) {
         let Some(stream) = &self.stream else { return };
-        self.attempt(|| Ok(DriverError::check(call(stream.as_inner()))?));
+        self.attempt(|| {
+            lock(&self.queue).flush()?;
+            Ok(DriverError::check(call(stream.as_inner()))?)
+        });
     }
 
     /// Calls the driver unless the stream has failed, and records any error.
@@ -291,14 +304,15 @@ impl GpuStream {
         if self.failure().is_some() {
             return None;
         }
-        match self.device.device.make_current().map_err(DeviceError::from).and_then(|()| call()) {
-            Ok(value) => return Some(value),
-            Err(DeviceError::OutOfMemory) => {
-                self.failure.set(DeviceError::OutOfMemory).unwrap_or(())
-            }
-            Err(error) => self.device.withdraw(error),
+        let current = self.device.device.make_current().map_err(DeviceError::from);
+        current.and_then(|()| call()).map_err(|error| self.record(error)).ok()
+    }
+
+    fn record(&self, error: DeviceError) {
+        match error {
+            DeviceError::OutOfMemory => self.failure.set(error).unwrap_or(()),
+            _ => self.device.withdraw(error),
         }
-        None
     }
 }
 
