@@ -24,7 +24,11 @@ namespace exact {
 #include "exact/product.cuh"
 #include "exact/quantised.cuh"
 
+#include "exact/libm.cuh"
+#include "exact/quads.cuh"
+
 #include "exact/heads.cuh"
+#include "exact/tiles.cuh"
 
 #include "exact/attention.cuh"
 #include "exact/decoding.cuh"

@@ -210,6 +210,8 @@ impl Backend for CudaBackend {
     fn gather(&mut self, x: &CudaBuffer, rows: &[usize], out: &mut CudaBuffer) {
         assert!(rows.iter().all(|row| *row < x.matrix().rows()), "the rows exist");
         let out = self.reshape(out, rows.len(), x.columns);
+        // The list is allocated in either case, so that a rehearsal reserves it.
+        self.on.fit(&mut self.rows, rows.len());
         // A decoding step takes its rows in order, and an upload would split its CUDA graph.
         if rows.iter().copied().eq(0..rows.len()) {
             return self.on.copy(x.matrix().row_range(0..rows.len()), out);

@@ -1,114 +1,80 @@
-// Attention and its backward pass in tiles of 64 queries by 64 keys, without a score matrix in
-// global memory. An online softmax would rescale partial sums and so change their bits. One kernel
-// therefore finds each query's maximum and total first, and the others recompute the scores.
+// Attention and its backward pass in tiles (`tiles.cuh`), without a score matrix in global memory. An
+// online softmax would rescale partial sums and so change their bits. One kernel therefore finds each
+// query's maximum and total first, and the others recompute the scores.
 //
-// Roofline: a thread loads 8 values from shared memory for 16 FMAs, so we expect 30 to 50 % of the
-// FMA peak. With heads of 64 elements, the forward pass takes 4 products where FlashAttention takes
-// 2, and the backward pass 10 instead of 5. Each further 64 elements repeat the scores once more.
+// Roofline: the FMA peak is the limit. With heads of up to 128 elements, the forward pass takes 4
+// products where FlashAttention takes 2, and the backward pass 10 instead of 5. Each further 128
+// elements repeat the scores once more.
 //
-// The grid is tiles x (heads x 64-element parts of a head) x sequences. A thread has the four
-// adjacent rows from `4 * (t / 16)` on and the columns `t % 16 + 16 j`, so that it is one lane of
-// the softmax's sum.
+// The grid is (heads x 128-element parts of a head) x tiles x sequences. Blocks start in that order,
+// so the tiles with the most work are numbered first.
 #pragma once
 
-constexpr u32 SIDE = PAGE_TOKENS, EACH = SIDE / LANES, DEPTH = 16;
+// Two blocks fit on a multiprocessor, so that one multiplies while the other waits at a barrier.
+#define TILE_KERNEL KERNEL void __launch_bounds__(THREADS, 2)
 
-// The softmax's maximum and total for one query, and the dot product of its output and that
-// output's gradient.
-struct Statistics {
-    Real top, total, mean;
-};
+// The rows of a sequence whose results a block computes.
+struct OwnRows {
+    u32 first, count;
 
-using Scores = Real[EACH][EACH];
-
-INLINE u32 tile_row(u32 i) { return threadIdx.x / LANES * EACH + i; }
-INLINE u32 tile_column(u32 j) { return threadIdx.x % LANES + j * LANES; }
-
-template <class Work> INLINE void each_score(Work work) {
-#pragma unroll
-    for (u32 i = 0; i < EACH; i++)
-#pragma unroll
-        for (u32 j = 0; j < EACH; j++) work(i, j);
-}
-
-// Both operands of a product of tiles, with one line per term.
-template <u32 TERMS> struct TilePair {
-    alignas(16) Real left[TERMS][SIDE + 4], right[TERMS][SIDE + 4];
-
-    INLINE void extend(Scores &chains, u32 terms) const {
-#pragma unroll 4
-        for (u32 k = 0; k < terms; k++) {
-            Real a[EACH], b[EACH];
-            for (u32 i = 0; i < EACH; i++) a[i] = left[k][tile_row(i)], b[i] = right[k][tile_column(i)];
-            each_score([&](u32 i, u32 j) { chains[i][j] = fused(a[i], b[j], chains[i][j]); });
-        }
+    // The count is 0 if the block has no work. A decoded token is left to `decoding.cuh`.
+    INLINE OwnRows(const Heads &h, const Sequence &of, bool are_keys) {
+        u32 tiles = h.is_decoded(of) ? 0 : (of.rows + SIDE - 1) / SIDE;
+        first = (are_keys ? blockIdx.y : tiles - 1 - blockIdx.y) * SIDE;
+        count = blockIdx.y < tiles ? min(SIDE, of.rows - first) : 0;
     }
 };
 
-INLINE void end_chains(Scores &chains, Scores &totals) {
-    each_score([&](u32 i, u32 j) { totals[i][j] = totals[i][j] + chains[i][j], chains[i][j] = 0; });
-}
+// The keys that a query sees, of which a query beyond the sequence's rows has none.
+struct SeenKeys {
+    u32 first, count;
 
-INLINE void stage(Real (&lines)[DEPTH][SIDE + 4], const HeadTile &from, u32 start, u32 terms) {
-    for (u32 n = threadIdx.x; n < SIDE * DEPTH; n += THREADS) {
-        u32 vector = from.element_step == 1 ? n / DEPTH : n % SIDE, term = from.element_step == 1 ? n % DEPTH : n / SIDE;
-        if (term < terms) lines[term][vector] = vector < from.count ? from.at(vector, start + term) : Real(0);
+    INLINE SeenKeys(const Heads &h, const Sequence &of, u32 query) : first(h.first_seen(of.position + query)) {
+        count = query < of.rows ? h.end_seen(of, of.position + query) - first : 0;
     }
-}
+    INLINE bool has(u32 key) const { return key - first < count; }
+};
 
-// Computes the dot product of each vector of one tile with each of another.
-INLINE void dot_products(TilePair<DEPTH> &pair, const HeadTile &rows, const HeadTile &columns, u32 width, Scores &totals) {
-    Scores chains = {};
-    each_score([&](u32 i, u32 j) { totals[i][j] = 0; });
-    for (u32 start = 0; start < width; start += DEPTH) {
-        u32 terms = min(DEPTH, width - start);
-        stage(pair.left, rows, start, terms), stage(pair.right, columns, start, terms);
-        __syncthreads();
-        if (tile_row(0) < rows.count) pair.extend(chains, terms);
-        __syncthreads();
-        if ((start + DEPTH) % CHAIN == 0 || start + DEPTH >= width) end_chains(chains, totals);
-    }
-}
-
-// Whether this block has no work. A single row with a KV cache is left to `exact_attend_one`.
-INLINE bool is_idle(const Heads &h, const Sequence &sequence) {
-    return blockIdx.x * SIDE >= sequence.rows || (h.cache.data && sequence.rows == 1);
-}
-
-// Writes the maximum and the total of each query. `statistics` has one entry per row and head.
-EXACT_KERNEL exact_attention_statistics(Heads h, Statistics *statistics) {
-    BLOCK_SHARED(TilePair<DEPTH>, pair);
+// Writes the statistics of each query.
+TILE_KERNEL exact_attention_statistics(Heads h) {
+    BLOCK_SHARED(StagedTerms, staged);
     Sequence sequence = h.sequences[blockIdx.z];
-    if (is_idle(h, sequence)) return;
-    u32 head = blockIdx.y, top = blockIdx.x * SIDE, position = sequence.position + top;
-    HeadTile queries = h.rows(h.qkv, sequence, head, top);
-    u32 start = h.first_seen(position) / SIDE * SIDE, end = h.end_seen(sequence, position + queries.count - 1);
-    Real tops[EACH], lanes[EACH] = {}, totals[EACH] = {};
+    OwnRows own(h, sequence, false);
+    if (own.count == 0) return;
+    u32 head = blockIdx.x, key_head = h.key_head(head), position = sequence.position + own.first;
+    u32 start = h.first_seen(position) / SIDE * SIDE, end = h.end_seen(sequence, position + own.count - 1);
+    HeadTile queries = h.rows(h.qkv, sequence, head, own.first, own.count);
+    Real tops[4], lanes[4] = {}, totals[4] = {};
     for (Real &top : tops) top = minus_infinity();
 #pragma unroll 1
     for (u32 pass = 0; pass < 2; pass++)
-        for (u32 first = start; first < end; first += SIDE) {
-            Scores scores;
-            dot_products(pair, queries, h.stored(sequence, h.key_head(head), first, false), h.width, scores);
-            each_score([&](u32 i, u32 j) {
-                if (tile_row(i) >= queries.count || !h.sees(sequence, position + tile_row(i), first + tile_column(j))) return;
-                Real score = scores[i][j] * h.scale;
-                if (pass == 0) tops[i] = larger(tops[i], score);
-                else lanes[i] = lanes[i] + exponential(score - tops[i]);
+        for (u32 first = start, columns; first < end; first += columns) {
+            columns = tile_columns(h, first, end);
+            Tile scores;
+            dot_products(staged, h, queries, h.stored(sequence, key_head, first, columns, false), scores);
+            TileThread thread;
+            if (!thread.warp_has_rows(own.count)) continue;
+            each_result<2>([&](u32 i, u32 half) {
+                if (half * SIDE >= columns) return;
+                SeenKeys seen(h, sequence, own.first + thread.row(i));
+                Real4 scaled = Real4::of([&](u32 e) { return seen.has(first + thread.column(4 * half + e)) ? scores[i][4 * half + e] * h.scale : minus_infinity(); });
+                if (pass == 0)
+                    for (Real score : scaled.at) tops[i] = larger(tops[i], score);
+                else
+                    for (Real score : scaled.at) lanes[i] = lanes[i] + exponential(score - tops[i]);
             });
-            if ((first + SIDE) % PIECE != 0 && first + SIDE < end) continue;
+            if ((first + columns) % PIECE != 0 && first + columns < end) continue;
 #pragma unroll
-            for (u32 i = 0; i < EACH; i++) {
-                if (pass == 0) tops[i] = fold_max(tops[i]);
-                else totals[i] = totals[i] + fold_sum(lanes[i]), lanes[i] = 0;
+            for (u32 i = 0; i < 4; i++) {
+                if (pass == 0) tops[i] = fold_row(tops[i], [](Real a, Real b) { return larger(a, b); });
+                else totals[i] = totals[i] + fold_row(lanes[i], [](Real a, Real b) { return a + b; }), lanes[i] = 0;
             }
         }
-#pragma unroll
-    for (u32 i = 0; i < EACH; i++) {
-        if (tile_column(0) != 0 || tile_row(i) >= queries.count) continue;
-        Statistics &to = statistics[(u64)(sequence.first_row + top + tile_row(i)) * h.heads + head];
-        to.top = tops[i], to.total = totals[i];
-    }
+    // The first four lanes of a row write one query each.
+    TileThread thread;
+    u32 i = thread.lane();
+    auto pick = [&](const Real (&of)[4]) { return i == 0 ? of[0] : i == 1 ? of[1] : i == 2 ? of[2] : of[3]; };
+    if (i < 4 && thread.row(i) < own.count) h.softmax(sequence.first_row + own.first + thread.row(i), head) = h.summarise(head, pick(tops), pick(totals));
 }
 
 // Writes the mean of each query. Half a warp handles one head of one row.
@@ -124,61 +90,115 @@ EXACT_KERNEL exact_attention_means(View out, View g, u32 heads, Statistics *stat
 // gradient dS, they are P V, dS K, dS^T Q and P^T g.
 enum Mixture { OUTPUT, QUERY_GRADIENT, KEY_GRADIENT, VALUE_GRADIENT };
 
-union MixingMemory {
-    TilePair<DEPTH> scoring;
-    TilePair<SIDE> mixing;
+// This is all of the 48 KiB that a kernel may declare.
+struct MixingMemory {
+    StagedTerms staged;
+    TileWeights weights;
 };
 
-// Computes 64 elements of 64 vectors of a mixture. The block's own vectors are queries or keys, and
-// it sums over the others. A key sums over the queries of all heads that share it, head by head.
-template <Mixture MIXTURE> INLINE void mix(MixingMemory &memory, const Heads &h, const Statistics *statistics, const View &g, const View &to) {
-    constexpr bool OWNS_KEYS = MIXTURE >= KEY_GRADIENT, USES_SLOPES = MIXTURE == QUERY_GRADIENT || MIXTURE == KEY_GRADIENT;
-    Sequence sequence = h.sequences[blockIdx.z];
-    if (is_idle(h, sequence)) return;
-    u32 parts = (h.width + SIDE - 1) / SIDE, own_head = blockIdx.y / parts, element = blockIdx.y % parts * SIDE;
-    u32 top = blockIdx.x * SIDE, count = min(SIDE, sequence.rows - top), position = sequence.position + top;
-    u32 shared = OWNS_KEYS ? h.heads / h.key_heads : 1, key_head = OWNS_KEYS ? own_head : h.key_head(own_head);
-    u32 start = OWNS_KEYS ? top : h.first_seen(position) / SIDE * SIDE;
-    u32 end = !OWNS_KEYS ? h.end_seen(sequence, position + count - 1) : h.window ? min(sequence.rows, top + SIDE + h.window) : sequence.rows;
-    Scores chains = {}, totals = {};
-    for (u32 head = own_head * shared; head < (own_head + 1) * shared; head++)
-        for (u32 first = start; first < end; first += SIDE) {
-            u32 first_query = OWNS_KEYS ? first : top, first_key = OWNS_KEYS ? top : first;
-            HeadTile queries = h.rows(h.qkv, sequence, head, first_query), gradients = h.rows(g, sequence, head, first_query);
-            HeadTile keys = h.stored(sequence, key_head, first_key, false), values = h.stored(sequence, key_head, first_key, true);
-            Scores scores, slopes;
-            dot_products(memory.scoring, OWNS_KEYS ? keys : queries, OWNS_KEYS ? queries : keys, h.width, scores);
-            if (USES_SLOPES) dot_products(memory.scoring, OWNS_KEYS ? values : gradients, OWNS_KEYS ? gradients : values, h.width, slopes);
-            each_score([&](u32 i, u32 j) {
-                u32 query = first_query + (OWNS_KEYS ? tile_column(j) : tile_row(i)), key = first_key + (OWNS_KEYS ? tile_row(i) : tile_column(j));
-                Real weight = 0;
-                if (query < sequence.rows && h.sees(sequence, sequence.position + query, key)) {
-                    const Statistics &of = statistics[(u64)(sequence.first_row + query) * h.heads + head];
-                    weight = exponential(scores[i][j] * h.scale - of.top) / of.total;
-                    if (USES_SLOPES) weight = weight * (slopes[i][j] - of.mean) * h.scale;
-                }
-                memory.mixing.left[tile_column(j)][tile_row(i)] = weight;
-            });
-            HeadTile mixed = MIXTURE == OUTPUT ? values : MIXTURE == QUERY_GRADIENT ? keys : MIXTURE == KEY_GRADIENT ? queries : gradients;
-            for (u32 vector = threadIdx.x / SIDE, e = threadIdx.x % SIDE; vector < mixed.count; vector += THREADS / SIDE)
-                memory.mixing.right[vector][e] = element + e < h.width ? mixed.at(vector, element + e) : Real(0);
-            __syncthreads();
-            if (tile_row(0) < count && element + tile_column(0) < h.width) memory.mixing.extend(chains, mixed.count);
-            __syncthreads();
-            if ((first + SIDE) % CHAIN == 0 || first + SIDE >= end) end_chains(chains, totals);
+// One block's part of a mixture, which is 128 elements of 64 vectors. The block's own vectors are
+// queries or keys, and it sums over the others.
+template <Mixture MIXTURE> struct Mixer {
+    static constexpr bool OWNS_KEYS = MIXTURE >= KEY_GRADIENT, USES_SLOPES = MIXTURE == QUERY_GRADIENT || MIXTURE == KEY_GRADIENT;
+    MixingMemory &memory;
+    const Heads &h;
+    const View &g, &to;
+    Sequence sequence;
+    OwnRows own;
+    u32 own_head, element;
+
+    // Replaces the weight w of each pair of a query and a key that it sees by `next(w, x, statistics)`,
+    // where x is the pair's product. The other pairs get the weight +0.
+    template <class Next> INLINE void weigh(const Tile &products, u32 head, u32 first, u32 columns, Next next) const {
+        TileThread thread;
+        if (!thread.warp_has_rows(own.count)) return;
+        each_result<2>([&](u32 a, u32 half) {
+            if (half * SIDE >= columns) return;
+            u32 query = OWNS_KEYS ? first + thread.column(4 * half + a) : own.first + thread.row(a);
+            SeenKeys seen(h, sequence, query);
+            Statistics of = h.softmax(sequence.first_row + min(query, sequence.rows - 1), head);
+#pragma unroll
+            for (u32 b = 0; b < 4; b++) {
+                u32 i = OWNS_KEYS ? b : a, j = 4 * half + (OWNS_KEYS ? a : b);
+                Real &weight = memory.weights.rows[thread.row(i)][thread.column(j)], value = next(weight, products[i][j], of);
+                weight = seen.has(OWNS_KEYS ? own.first + thread.row(i) : first + thread.column(j)) ? value : Real(0);
+            }
+        });
+    }
+
+    // Extends the chains by the `columns` other vectors from `first` on.
+    INLINE void add_tile(u32 head, u32 key_head, u32 first, u32 columns, Tile &chains) const {
+        auto of_queries = [&](const View &view) { return h.rows(view, sequence, head, OWNS_KEYS ? first : own.first, OWNS_KEYS ? columns : own.count); };
+        auto of_keys = [&](bool are_values) {
+            u32 stored_head = h.heads + (are_values ? h.key_heads : 0) + key_head;
+            if (MIXTURE == OUTPUT) return h.stored(sequence, key_head, first, columns, are_values);
+            return h.rows(h.qkv, sequence, stored_head, OWNS_KEYS ? own.first : first, OWNS_KEYS ? own.count : columns);
+        };
+        Tile products;
+        auto multiply = [&](const HeadTile &queries, const HeadTile &keys) {
+            dot_products(memory.staged, h, OWNS_KEYS ? keys : queries, OWNS_KEYS ? queries : keys, products);
+        };
+        multiply(of_queries(h.qkv), of_keys(false));
+        weigh(products, head, first, columns, [&](const Real &, Real score, const Statistics &of) { return of.normalise(exponential(score * h.scale - of.top)); });
+        if (USES_SLOPES) {
+            multiply(of_queries(g), of_keys(true));
+            weigh(products, head, first, columns, [&](const Real &weight, Real slope, const Statistics &of) { return weight * (slope - of.mean) * h.scale; });
         }
-    each_score([&](u32 i, u32 j) {
-        if (tile_row(i) < count && element + tile_column(j) < h.width)
-            to.row(sequence.first_row + top + tile_row(i))[own_head * h.width + element + tile_column(j)] = totals[i][j];
-    });
+        HeadTile mixed = OWNS_KEYS ? of_queries(USES_SLOPES ? h.qkv : g) : of_keys(!USES_SLOPES);
+        add_weighted(memory.staged, h, memory.weights, own.count, mixed, element, chains);
+    }
+
+    // Adds the chains to the totals and restarts them. The totals are kept in the result, because
+    // they would take another 32 registers and are needed only once in 256 terms.
+    INLINE void end_chains(Tile &chains, bool is_first, bool is_last) const {
+        TileThread thread;
+        each_result<2>([&](u32 i, u32 half) {
+            u32 row = sequence.first_row + own.first + thread.row(i), first = element + thread.element(half);
+            if (thread.row(i) >= own.count || first >= h.width) return;
+            Real *at = to.row(row) + own_head * h.width + first, factor = MIXTURE == OUTPUT && is_last ? h.softmax(row, own_head).share : Real(1);
+            Real4 totals = is_first ? Real4{} : Real4::load(at, h.is_aligned, h.width - first);
+            Real4::of([&](u32 e) { return (totals.at[e] + chains[i][4 * half + e]) * factor; }).store(at, h.is_aligned, h.width - first);
+        });
+        each_result<8>([&](u32 i, u32 j) { chains[i][j] = 0; });
+    }
+
+    // A key sums over the queries of all heads that share it, head by head.
+    INLINE void run(u32 index) const {
+        u32 shared = OWNS_KEYS ? h.heads / h.key_heads : 1, key_head = OWNS_KEYS ? index : h.key_head(index);
+        u32 position = sequence.position + own.first, start = OWNS_KEYS ? own.first : h.first_seen(position) / SIDE * SIDE;
+        u32 end = !OWNS_KEYS ? h.end_seen(sequence, position + own.count - 1) : h.window ? min(sequence.rows, own.first + SIDE + h.window) : sequence.rows;
+        Tile chains = {};
+        bool is_first = true;
+        for (u32 head = index * shared; head < (index + 1) * shared; head++)
+            for (u32 first = start, columns; first < end; first += columns) {
+                columns = tile_columns(h, first, end);
+                add_tile(head, key_head, first, columns, chains);
+                if ((first + columns) % CHAIN != 0 && first + columns < end) continue;
+                end_chains(chains, is_first, first + columns == end);
+                is_first = false;
+            }
+    }
+};
+
+// Computes this block's part of a mixture, whose heads start at the head `first_head` of `to`.
+template <Mixture MIXTURE> INLINE void mix(MixingMemory &memory, const Heads &h, const View &g, const View &to, u32 first_head) {
+    Sequence sequence = h.sequences[blockIdx.z];
+    OwnRows own(h, sequence, Mixer<MIXTURE>::OWNS_KEYS);
+    u32 parts = (h.width + SPAN - 1) / SPAN, head = blockIdx.x / parts;
+    if (own.count > 0) Mixer<MIXTURE>{memory, h, g, to, sequence, own, head, blockIdx.x % parts * SPAN}.run(head - first_head);
 }
 
-#define MIXING_KERNEL(NAME, MIXTURE)                                               \
-    EXACT_KERNEL NAME(Heads h, const Statistics *statistics, View g, View to) {    \
-        BLOCK_SHARED(MixingMemory, memory);                                        \
-        mix<MIXTURE>(memory, h, statistics, g, to);                                \
-    }
-MIXING_KERNEL(exact_attend, OUTPUT)
-MIXING_KERNEL(exact_query_gradient, QUERY_GRADIENT)
-MIXING_KERNEL(exact_key_gradient, KEY_GRADIENT)
-MIXING_KERNEL(exact_value_gradient, VALUE_GRADIENT)
+TILE_KERNEL exact_attend(Heads h, View to) {
+    BLOCK_SHARED(MixingMemory, memory);
+    mix<OUTPUT>(memory, h, to, to, 0);
+}
+
+// Writes the gradient of `qkv`. The three parts share a launch, because a few key-value heads alone
+// would leave most multiprocessors idle.
+TILE_KERNEL exact_attention_gradients(Heads h, View g, View to) {
+    BLOCK_SHARED(MixingMemory, memory);
+    u32 head = blockIdx.x / ((h.width + SPAN - 1) / SPAN);
+    if (head < h.heads) mix<QUERY_GRADIENT>(memory, h, g, to, 0);
+    else if (head < h.heads + h.key_heads) mix<KEY_GRADIENT>(memory, h, g, to, h.heads);
+    else mix<VALUE_GRADIENT>(memory, h, g, to, h.heads + h.key_heads);
+}

@@ -2,8 +2,8 @@
 // loss. Each fuses all of its steps into one kernel.
 //
 // Roofline: these kernels do at most 60 operations for 8 to 20 bytes, so memory bandwidth is their
-// limit. A norm's sum has only 16 lanes, so a row of 4,096 values takes 256 dependent steps, or about
-// 2 us from L1. That matters only for decoding, which has few rows.
+// limit. A norm's sum has only 16 lanes, so a row of 4,096 values takes 256 dependent steps. Wide rows
+// are therefore staged in shared memory, from which a step takes about 6 cycles.
 //
 // Unless a kernel says otherwise, its grid is rows x 256-column strips.
 #pragma once
@@ -40,6 +40,41 @@ EXACT_KERNEL exact_norm(View x, Norm norm, View y, View unit, Real *factors) {
         y.row(row)[first + i] = norm.bias ? weighted + norm.bias[i] : weighted;
     });
     if (unit.data && half.exists && half.lane == 0) factors[half.item] = factor;
+}
+
+// Works like `exact_norm` with a block for each head, which must consist of at most 2,048 aligned
+// quads. If `update` is present, it is first added to `x` in place.
+EXACT_KERNEL exact_norm_staged(View x, View update, Norm norm, View y, View unit, Real *factors) {
+    BLOCK_SHARED(StagedPieces, staged);
+    u32 heads = x.columns / norm.width, row = blockIdx.x / heads, first = blockIdx.x % heads * norm.width;
+    auto each_quad = [&](auto work) { StagedPieces::each_quad(0, norm.width, work); };
+    Real4 own[StagedPieces::QUADS] = {}, other[StagedPieces::QUADS] = {};
+    each_quad([&](u32 n, u32 i) { own[n] = Real4::load(x.row(row) + first + i); });
+    if (update.data) {
+        each_quad([&](u32 n, u32 i) { other[n] = Real4::load(update.row(row) + first + i); });
+        each_quad([&](u32 n, u32 i) {
+            own[n] = Real4::of([&](u32 e) { return own[n].at[e] + other[n].at[e]; });
+            own[n].store(x.row(row) + first + i);
+        });
+    }
+    // The weights arrive while the row is summed.
+    each_quad([&](u32 n, u32 i) { other[n] = Real4::load(norm.weights + i); });
+    each_quad([&](u32 n, u32 i) { staged.put(i, own[n]); });
+    Real count = from_count(norm.width);
+    if (norm.bias) {
+        Real mean = staged.extend(0, 0, norm.width, [](Real value, Real sum) { return sum + value; }) / count;
+        each_quad([&](u32 n, u32 i) { staged.put(i, own[n] = Real4::of([&](u32 e) { return own[n].at[e] - mean; })); });
+    }
+    Real squares = staged.extend(0, 0, norm.width, [](Real value, Real sum) { return fused(value, value, sum); });
+    Real factor = 1 / root(squares / count + norm.epsilon);
+    each_quad([&](u32 n, u32 i) {
+        Real4 scaled = Real4::of([&](u32 e) { return own[n].at[e] * factor; });
+        Real4 result = Real4::of([&](u32 e) { return scaled.at[e] * (norm.has_offset ? 1 + other[n].at[e] : other[n].at[e]); });
+        if (unit.data) scaled.store(unit.row(row) + first + i);
+        if (norm.bias) result = Real4::of([&, bias = Real4::load(norm.bias + i)](u32 e) { return result.at[e] + bias.at[e]; });
+        result.store(y.row(row) + first + i);
+    });
+    if (unit.data && threadIdx.x == 0) factors[blockIdx.x] = factor;
 }
 
 // The backward pass of `exact_norm`. The input's gradient is added to `to` if that is present, and

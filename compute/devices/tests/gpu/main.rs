@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod agreement;
+mod attention;
 mod faults;
+mod graphs;
 mod objectives;
 mod products;
 mod support;

@@ -2,7 +2,7 @@
 
 use crate::support::{driver, mock_gpu};
 use matrixai_devices::{ComputeDevice, trials::Trial};
-use matrixai_kernels::{Unthrottled, gpu::MockDriver};
+use matrixai_kernels::{Unthrottled, exact::WeightFormat, gpu::MockDriver};
 use matrixai_language::{steps::share::Share, tokens::Example, transformer::ExamplePlace};
 
 /// Returns the bytes uploaded, the bytes downloaded, the allocations and the synchronisations of
@@ -79,8 +79,39 @@ fn a_decoded_token_takes_one_synchronisation_and_no_allocation() {
         let [uploaded, rest @ ..] =
             measure(&driver, || drop(engine.step(&mut Unthrottled).unwrap()));
         assert_eq!(rest, [logit_bytes, 0, 1], "token {token}");
-        // Each sequence has an id, a position, a slot, four bounds and its page table.
-        assert!(token == 0 || [64, 68].contains(&uploaded), "{uploaded}");
+        // Each sequence has an id, a position, a slot, four bounds and an aligned key block of 8 words.
+        assert!(token == 0 || uploaded == 128, "{uploaded}");
     }
     assert!(engine.is_idle());
+}
+
+#[test]
+fn a_decoded_token_takes_at_most_three_launches_and_rarely_updates_a_node() {
+    const LAYERS: u64 = 4;
+    let Some(driver) = driver() else { return };
+    let device = ComputeDevice::Gpu(mock_gpu(&driver));
+    let quantised = Trial { has_adapter: false, ..Trial::stored(WeightFormat::Q4_0) };
+    for (mut trial, prompt) in
+        [(quantised, 60), (Trial { has_adapter: true, ..Trial::llama() }, 251)]
+    {
+        (trial.decoder.layers, trial.decoder.positions) = (LAYERS as u32, 300);
+        trial.lengths = vec![prompt];
+        let mut engine = trial.engine(&device, 9).unwrap();
+        let mut steps = Vec::new();
+        while !engine.is_idle() {
+            let before = driver.traffic().unwrap();
+            engine.step(&mut Unthrottled).unwrap();
+            let after = driver.traffic().unwrap();
+            steps
+                .push([after.launches - before.launches, after.node_updates - before.node_updates]);
+        }
+        // The first decoding step is launched directly. The others feed the positions after it.
+        let (direct, replayed) = (steps[steps.len() - 8], &steps[steps.len() - 7..]);
+        assert!(direct[0] > 12 * LAYERS, "{steps:?}");
+        for ([launches, updates], position) in replayed.iter().zip(prompt + 1..) {
+            // A new chain of 256 keys changes the five kernels of each layer that use the KV cache.
+            let expected = if position == 256 { 5 * LAYERS } else { 0 };
+            assert!(*launches <= 3 && *updates == expected, "{}: {steps:?}", trial.name);
+        }
+    }
 }

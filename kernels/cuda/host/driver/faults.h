@@ -9,6 +9,7 @@
 //   overrun KERNEL       The kernel's first pointer is moved to the last word of its allocation.
 //   misaligned KERNEL    That pointer is moved by one byte.
 //   ptx KERNEL           A module that contains the kernel fails to load.
+//   refuse CALL          The call that creates, changes or launches a graph fails, such as `cuGraphLaunch`.
 //   subnormals           The device flushes subnormal numbers to zero.
 //   memory BYTES         A device has this much memory.
 //   init CODE            The initialisation of the driver fails with this error code.

@@ -23,6 +23,8 @@ struct Graph {
 Handle last_handle;
 std::map<Handle, Graph> graphs, executables;
 
+bool is_refused(const std::string &call) { return Faults().has("refuse " + call); }
+
 std::vector<const Node *> execution_order(const Graph &graph) {
     static u32 state = 1;
     std::map<Handle, size_t> unmet;
@@ -47,11 +49,13 @@ std::vector<const Node *> execution_order(const Graph &graph) {
 
 API cuGraphCreate(Handle *graph, unsigned flags) {
     LOCKED;
+    if (is_refused(__func__)) return INVALID_VALUE;
     if (flags) return INVALID_VALUE;
     return graphs[*graph = ++last_handle], OK;
 }
 API cuGraphAddKernelNode(Handle *node, Handle graph, const Handle *dependencies, size_t count, const LaunchRequest *request) {
     LOCKED;
+    if (is_refused(__func__)) return INVALID_VALUE;
     if (!graphs.count(graph) || !request || (count && !dependencies)) return INVALID_VALUE;
     Graph &parent = graphs[graph];
     Node added = {{}, {dependencies, dependencies + count}};
@@ -64,12 +68,14 @@ API cuGraphAddKernelNode(Handle *node, Handle graph, const Handle *dependencies,
 }
 API cuGraphInstantiateWithFlags(Handle *executable, Handle graph, unsigned long long flags) {
     LOCKED;
+    if (is_refused(__func__)) return INVALID_VALUE;
     if (!current) return INVALID_CONTEXT;
     if (!graphs.count(graph) || flags || (graphs[graph].device && graphs[graph].device != current)) return INVALID_VALUE;
     return executables[*executable = ++last_handle] = {current, graphs[graph].nodes, graph}, OK;
 }
 API cuGraphExecKernelNodeSetParams(Handle executable, Handle node, const LaunchRequest *request) {
     LOCKED;
+    if (is_refused(__func__)) return INVALID_VALUE;
     if (!executables.count(executable) || !request) return INVALID_VALUE;
     Graph &graph = executables[executable];
     // A node belongs to the original graph, and its handle is valid only as long as that graph exists.
@@ -79,6 +85,7 @@ API cuGraphExecKernelNodeSetParams(Handle executable, Handle node, const LaunchR
 }
 API cuGraphLaunch(Handle executable, Stream *stream) {
     LOCKED;
+    if (is_refused(__func__)) return INVALID_VALUE;
     if (!executables.count(executable) || executables[executable].device != current) return INVALID_VALUE;
     counters.launches++;
     Faults faults;

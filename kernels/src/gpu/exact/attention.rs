@@ -1,13 +1,24 @@
 //! A batch of sequences on the device, and the launches of its attention (`cuda/exact/heads.cuh`,
 //! `attention.cuh` and `decoding.cuh`).
 
+use std::iter;
+
 use super::arrays::{DeviceArray, DeviceMatrix, dimension};
-use super::rows::{half_warps, strips};
+use super::rows::{half_warps, has_quads, strips};
 use super::stream::{GpuStream, THREADS};
 use crate::exact::PAGE_TOKENS;
 
-/// The number of queries, keys and elements of a head in a tile.
+/// The number of rows of a tile, and of the elements of a head that a block sums when it decodes.
 const SIDE: usize = 64;
+/// The number of a head's elements in a tile.
+const SPAN: usize = 128;
+/// The number of keys whose values one chain of FMAs sums, and the pages that hold them.
+const CHAIN: usize = 256;
+const CHAIN_PAGES: usize = CHAIN / PAGE_TOKENS;
+/// The number of query heads for which a decoded token reads a key-value head once.
+const GROUP_HEADS: usize = 16;
+/// The number of words of a `KeyBlock` in `decoding.cuh`.
+const KEY_BLOCK_WORDS: usize = 8;
 /// The number of rows up to which a sequence counts as decoding, which includes drafted tokens.
 const DECODING_ROWS_MAX: usize = 8;
 
@@ -25,7 +36,7 @@ pub struct BatchSequence<'a> {
 #[derive(Debug, Default)]
 pub struct DeviceBatch {
     /// The ids and positions of all rows, four words for each sequence, and with a KV cache the
-    /// slots of all rows and the page tables.
+    /// slots of all rows, the key blocks of single rows and the page tables of the other sequences.
     lists: DeviceArray<u32>,
     rows: usize,
     sequences: usize,
@@ -37,6 +48,8 @@ pub struct DeviceBatch {
     /// a single row.
     pages_needed: usize,
     decoding: usize,
+    /// The number of key blocks. Only this changes in the arguments of a sequence's decoding steps.
+    key_blocks: usize,
 }
 
 /// The attention of one layer. A row of `qkv` holds a token's queries, keys and values.
@@ -62,6 +75,7 @@ pub struct DeviceAttention<'a> {
 #[derive(Debug, Default)]
 pub struct AttentionScratch {
     pub(super) statistics: DeviceArray,
+    /// The attention weights of decoded tokens, followed by the sum of each key block's values.
     pub(super) scores: DeviceArray,
 }
 
@@ -72,8 +86,12 @@ struct HeadsArgument<'a> {
     cache: DeviceMatrix<'a>,
     sequences: u64,
     pages: u64,
-    /// The numbers of heads and key-value heads, the width, the window and whether it is causal.
-    sizes: [u32; 5],
+    sinks: u64,
+    statistics: u64,
+    /// The numbers of heads and key-value heads, the width, the window, whether it is causal and
+    /// whether all operands are aligned.
+    sizes: [u32; 6],
+    padding: u32,
     scale: f32,
 }
 
@@ -99,10 +117,12 @@ impl DeviceBatch {
         self.lists.slice(self.rows..2 * self.rows, 1)
     }
 
-    /// Returns the addresses of the sequences, the slots and the page tables.
-    fn addresses(&self) -> [u64; 3] {
+    /// Returns the addresses of the sequences, the slots, the key blocks and the page tables.
+    fn addresses(&self) -> [u64; 4] {
         let slots = 2 * self.rows + 4 * self.sequences;
-        [2 * self.rows, slots, slots + self.rows].map(|at| self.lists.address() + 4 * at as u64)
+        let blocks = (slots + self.rows).next_multiple_of(4);
+        let tables = blocks + KEY_BLOCK_WORDS * self.key_blocks;
+        [2 * self.rows, slots, blocks, tables].map(|at| self.lists.address() + 4 * at as u64)
     }
 }
 
@@ -111,15 +131,27 @@ impl<'a> DeviceAttention<'a> {
         self.qkv.columns() / self.width - 2 * self.key_heads
     }
 
-    fn argument(&self, out: DeviceMatrix<'_>) -> HeadsArgument<'a> {
-        let Self { batch, qkv, cache, key_heads, width, window, is_causal, scale, .. } = *self;
-        let has_shape =
-            [qkv.rows(), out.rows()] == [batch.rows; 2] && out.columns() == self.heads() * width;
-        assert!(has_shape && self.heads().is_multiple_of(key_heads), "the shapes agree");
+    /// Returns the kernels' argument. `operands` are their matrices besides `qkv` and the cache.
+    fn argument(&self, statistics: u64, operands: &[DeviceMatrix<'_>]) -> HeadsArgument<'a> {
+        let Self { batch, qkv, cache, key_heads, width, window, is_causal, scale, sinks } = *self;
+        let (heads, [sequences, .., pages]) = (self.heads(), batch.addresses());
+        let has_rows = operands.iter().chain([&qkv]).all(|matrix| matrix.rows() == batch.rows);
+        assert!(has_rows && heads.is_multiple_of(key_heads), "the shapes agree");
         self.check_cache();
-        let [sequences, _, pages] = batch.addresses();
-        let sizes = [self.heads(), key_heads, width, window, is_causal.into()].map(dimension);
-        HeadsArgument { qkv, cache: cache.unwrap_or_default(), sequences, pages, sizes, scale }
+        let mut all = operands.iter().chain([&qkv]).chain(&cache);
+        let is_aligned = width.is_multiple_of(4) && all.all(has_quads);
+        let sizes = [heads, key_heads, width, window, is_causal.into(), is_aligned.into()];
+        HeadsArgument {
+            qkv,
+            cache: cache.unwrap_or_default(),
+            sequences,
+            pages,
+            sinks: sinks.map_or(0, |sinks| sinks.list(heads)),
+            statistics,
+            sizes: sizes.map(dimension),
+            padding: 0,
+            scale,
+        }
     }
 
     fn check_cache(&self) {
@@ -134,11 +166,8 @@ impl<'a> DeviceAttention<'a> {
     /// Returns the grid of the tiled kernels, with `parts` blocks for each tile of a head.
     fn tiles(&self, heads: usize, parts: usize) -> [usize; 3] {
         let is_needed = self.cache.is_none() || self.batch.rows_max > 1;
-        [
-            usize::from(is_needed) * self.batch.rows_max.div_ceil(SIDE),
-            heads * parts,
-            self.batch.sequences,
-        ]
+        let tiles = usize::from(is_needed) * self.batch.rows_max.div_ceil(SIDE);
+        [heads * parts, tiles, self.batch.sequences]
     }
 }
 
@@ -149,11 +178,14 @@ impl GpuStream {
         sequences: impl IntoIterator<Item = BatchSequence<'a>>,
         batch: &mut DeviceBatch,
     ) {
-        let [mut ids, mut positions, mut heads, mut slots, mut tables] = [const { Vec::new() }; 5];
+        let [mut ids, mut positions, mut heads, mut slots, mut blocks, mut tables] =
+            [const { Vec::new() }; 6];
         *batch = DeviceBatch { lists: std::mem::take(&mut batch.lists), ..DeviceBatch::default() };
         for BatchSequence { tokens, position, pages } in sequences {
             let own = position..position + tokens.len();
-            heads.extend([ids.len(), tokens.len(), position, tables.len()].map(dimension));
+            let (row, is_decoded) = (ids.len(), tokens.len() == 1 && !pages.is_empty());
+            let table = if is_decoded { batch.key_blocks } else { tables.len() };
+            heads.extend([row, tokens.len(), position, table].map(dimension));
             ids.extend_from_slice(tokens);
             positions.extend(own.clone().map(dimension));
             batch.sequences += 1;
@@ -165,16 +197,27 @@ impl GpuStream {
             slots.extend(
                 own.map(|at| dimension(pages[at / PAGE_TOKENS] * PAGE_TOKENS + at % PAGE_TOKENS)),
             );
-            tables.extend(pages.iter().copied().map(dimension));
             batch.pages_needed =
                 pages.iter().fold(batch.pages_needed, |most, page| most.max(page + 1));
-            if tokens.len() == 1 {
-                batch.decoding = batch.sequences;
+            if !is_decoded {
+                tables.extend(pages.iter().copied().map(dimension));
+                continue;
             }
+            for (index, chain) in pages.chunks(CHAIN_PAGES).enumerate() {
+                let chain = chain.iter().copied().chain(iter::repeat(0)).take(CHAIN_PAGES);
+                blocks.extend(chain.chain([index * CHAIN, position, row, 0]).map(dimension));
+            }
+            (batch.decoding, batch.key_blocks) = (batch.sequences, blocks.len() / KEY_BLOCK_WORDS);
         }
         batch.rows = ids.len();
         assert!(slots.is_empty() || slots.len() == batch.rows, "all sequences have pages, or none");
-        self.upload(&[ids, positions, heads, slots, tables].concat(), &mut batch.lists);
+        let mut lists = [ids, positions, heads, slots].concat();
+        if batch.pages_needed > 0 {
+            // The kernels load key blocks in aligned quads.
+            lists.resize(lists.len().next_multiple_of(4), 0);
+            lists.extend(blocks.into_iter().chain(tables));
+        }
+        self.upload(&lists, &mut batch.lists);
         self.set_decoding(batch.pages_needed > 0 && batch.rows_max <= DECODING_ROWS_MAX);
     }
 
@@ -199,12 +242,15 @@ impl GpuStream {
 
     /// Appends the batch's keys and values to the KV cache.
     pub fn store_kv(&self, attention: &DeviceAttention<'_>) {
-        let DeviceAttention { batch, qkv, cache, width, .. } = *attention;
-        attention.check_cache();
-        assert!(cache.is_some() && qkv.rows() == batch.rows, "the shapes agree");
-        let kv = qkv.column_range(attention.heads() * width..qkv.columns());
-        let (slots, cache) = (batch.addresses()[1], cache.unwrap_or_default());
-        self.launch("exact_store_kv", strips(kv), &[&kv, &dimension(width), &slots, &cache]);
+        self.append_kv(attention, DeviceMatrix::default());
+    }
+
+    /// Applies [`GpuStream::rope`] to the queries and keys and then [`GpuStream::store_kv`], in one
+    /// launch.
+    pub fn rope_and_store_kv(&self, attention: &DeviceAttention<'_>, angles: DeviceMatrix<'_>) {
+        let suits = attention.batch.end <= angles.rows() && angles.columns() <= attention.width;
+        assert!(suits, "the table suits the batch");
+        self.append_kv(attention, angles);
     }
 
     /// Writes the concatenated outputs of all heads. A KV cache must already hold the batch's tokens.
@@ -214,26 +260,16 @@ impl GpuStream {
         scratch: &mut AttentionScratch,
         out: DeviceMatrix<'_>,
     ) {
-        let (argument, heads, batch) =
-            (attention.argument(out), attention.heads(), attention.batch);
-        let statistics = self.statistics(attention, &argument, scratch);
-        let (grid, absent) = (
-            attention.tiles(heads, attention.width.div_ceil(SIDE)),
-            DeviceMatrix::<f32>::default(),
-        );
-        self.launch("exact_attend", grid, &[&argument, &statistics, &absent, &out]);
-        if batch.decoding > 0 {
-            let scores = self.shaped(&mut scratch.scores, batch.decoding * heads, batch.end);
-            self.launch(
-                "exact_attend_one",
-                [heads, batch.decoding, 1],
-                &[&argument, &scores, &out],
-            );
+        let argument = self.statistics(attention, scratch, &[out]);
+        let grid = attention.tiles(attention.heads(), attention.width.div_ceil(SPAN));
+        self.launch("exact_attend", grid, &[&argument, &out]);
+        if attention.batch.decoding > 0 {
+            self.attend_decoded(attention, &argument, &mut scratch.scores, out);
         }
     }
 
     /// Writes the gradient of `qkv`, given the output of [`GpuStream::attend`] and its gradient. The
-    /// attention must be causal and have no KV cache.
+    /// attention must be causal and have neither a KV cache nor sinks.
     pub fn attend_backward(
         &self,
         attention: &DeviceAttention<'_>,
@@ -241,41 +277,65 @@ impl GpuStream {
         [out, g]: [DeviceMatrix<'_>; 2],
         to: DeviceMatrix<'_>,
     ) {
-        let DeviceAttention { qkv, cache, key_heads, width, is_causal, .. } = *attention;
-        assert!(
-            is_causal && cache.is_none() && g.shape() == out.shape() && to.shape() == qkv.shape()
+        let DeviceAttention { qkv, cache, width, is_causal, sinks, .. } = *attention;
+        assert!(is_causal && cache.is_none() && sinks.is_none(), "the layer can be trained");
+        assert!(g.shape() == out.shape() && to.shape() == qkv.shape(), "the shapes agree");
+        let (argument, heads) =
+            (self.statistics(attention, scratch, &[out, g, to]), attention.heads());
+        self.launch(
+            "exact_attention_means",
+            half_warps(out.rows() * heads),
+            &[&out, &g, &dimension(heads), &argument.statistics],
         );
-        let (argument, heads) = (attention.argument(out), attention.heads());
-        let (statistics, mut first) = (self.statistics(attention, &argument, scratch), 0);
-        let grid = half_warps(out.rows() * heads);
-        self.launch("exact_attention_means", grid, &[&out, &g, &dimension(heads), &statistics]);
-        for (kernel, heads) in [
-            ("exact_query_gradient", heads),
-            ("exact_key_gradient", key_heads),
-            ("exact_value_gradient", key_heads),
-        ] {
-            let to = to.column_range(first..first + heads * width);
-            first += heads * width;
-            let grid = attention.tiles(heads, width.div_ceil(SIDE));
-            self.launch(kernel, grid, &[&argument, &statistics, &g, &to]);
-        }
+        let grid = attention.tiles(qkv.columns() / width, width.div_ceil(SPAN));
+        self.launch("exact_attention_gradients", grid, &[&argument, &g, &to]);
     }
 
-    /// Computes the softmax's maximum and total for each query, and returns their address.
-    fn statistics(
+    fn append_kv(&self, attention: &DeviceAttention<'_>, angles: DeviceMatrix<'_>) {
+        assert!(attention.cache.is_some(), "the layer has a KV cache");
+        let (argument, batch) = (attention.argument(0, &[]), attention.batch);
+        let (positions, slots) = (batch.positions().address, batch.addresses()[1]);
+        let grid = strips(attention.qkv);
+        self.launch("exact_store_kv", grid, &[&argument, &angles, &positions, &slots]);
+    }
+
+    /// Computes the statistics of the softmax for all queries but decoded ones, and returns the
+    /// kernels' argument. The first of the `operands` is the output.
+    fn statistics<'a>(
+        &self,
+        attention: &DeviceAttention<'a>,
+        scratch: &mut AttentionScratch,
+        operands: &[DeviceMatrix<'_>],
+    ) -> HeadsArgument<'a> {
+        let heads = attention.heads();
+        assert_eq!(operands[0].columns(), heads * attention.width, "the shapes agree");
+        let statistics = self.shaped(&mut scratch.statistics, attention.batch.rows * heads, 4);
+        let argument = attention.argument(statistics.address, operands);
+        self.launch("exact_attention_statistics", attention.tiles(heads, 1), &[&argument]);
+        argument
+    }
+
+    /// Writes the outputs of the sequences that have a single row and a KV cache.
+    fn attend_decoded(
         &self,
         attention: &DeviceAttention<'_>,
         argument: &HeadsArgument<'_>,
-        scratch: &mut AttentionScratch,
-    ) -> u64 {
-        let heads = attention.heads();
-        let statistics =
-            self.shaped(&mut scratch.statistics, attention.batch.rows * heads, 3).address;
-        self.launch(
-            "exact_attention_statistics",
-            attention.tiles(heads, 1),
-            &[argument, &statistics],
-        );
-        statistics
+        scratch: &mut DeviceArray,
+        out: DeviceMatrix<'_>,
+    ) {
+        let DeviceAttention { batch, key_heads, width, .. } = *attention;
+        let (heads, count, blocks) = (attention.heads(), batch.key_blocks, batch.addresses()[2]);
+        let split = heads * count * CHAIN;
+        self.fit(scratch, split + count * out.columns());
+        let scores = scratch.slice(0..split, count * CHAIN);
+        let sums = scratch.slice(split..scratch.len(), out.columns());
+        let groups = key_heads * (heads / key_heads).div_ceil(GROUP_HEADS);
+        let grid = [count * CHAIN_PAGES, groups, 1];
+        self.launch("exact_score_pages", grid, &[argument, &blocks, &scores]);
+        self.launch("exact_softmax_one", [batch.decoding, heads, 1], &[argument, &scores]);
+        let grid = [count, groups, width.div_ceil(SIDE)];
+        self.launch("exact_attend_one", grid, &[argument, &blocks, &scores, &sums]);
+        let grid = [batch.decoding, strips(out)[1], 1];
+        self.launch("exact_join_chains", grid, &[argument, &sums, &out]);
     }
 }

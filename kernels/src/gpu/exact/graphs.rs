@@ -53,7 +53,11 @@ unsafe impl Send for Graph {}
 impl GraphCache {
     /// Starts a sequence of launches, as a graph if the same kernels have been launched before.
     /// The list's contents are arbitrary afterwards.
-    pub(super) fn launch(&mut self, list: &mut LaunchList, on: CUstream) -> Result<(), DriverError> {
+    pub(super) fn launch(
+        &mut self,
+        list: &mut LaunchList,
+        on: CUstream,
+    ) -> Result<(), DriverError> {
         if list.len() < LAUNCHES_MIN {
             return list.launch_each(on);
         }

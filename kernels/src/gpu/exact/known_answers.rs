@@ -22,18 +22,22 @@ const INPUTS: usize = 4 * WORK + 64;
 const WEIGHTS: [usize; 2] = [3, 256];
 /// The number of tokens, which is more than the kernels for decoding take.
 const ROWS: usize = 9;
+/// The number of tokens that reach the second half of a tile of attention.
+const LONG_ROWS: usize = 66;
 const IDS: [u32; ROWS] = [2, 0, 1, 2, 2, 0, 1, 1, 2];
 
 /// The name of each group of kernels, its test, and the digest of that test's results.
 type Case = (&'static str, fn(&mut Operands, &dyn Fn(&Operands)), u32);
 
-const CASES: [Case; 10] = [
+const CASES: [Case; 12] = [
     ("matrix products", products, 0x8c9c_543e),
     ("products with stored weights", stored_products, 0x4699_040c),
     ("products in int8", int8_products, 0x5184_4d7e),
     ("attention", attention, 0x0383_2332),
-    ("attention over a KV cache", cached_attention, 0xdacf_5366),
+    ("attention over a KV cache", cached_attention, 0x6ad7_054f),
+    ("attention in full tiles", long_attention, 0x3827_1921),
     ("norms", norms, 0xfc96_dda1),
+    ("norms of wide rows", wide_norms, 0x3e75_3fed),
     ("activation functions", activations, 0xfc50_8f7e),
     ("embeddings", embeddings, 0xbc5f_ecce),
     ("the loss", loss, 0x3dcc_2ff3),
@@ -56,8 +60,8 @@ struct Operands {
     /// The array for integer results and quantised activations.
     words: DeviceArray<u32>,
     weights: Vec<DeviceWeights>,
-    /// One batch without a KV cache and one with.
-    batches: [DeviceBatch; 2],
+    /// A short and a long pair of batches, each without and with a KV cache.
+    batches: [DeviceBatch; 4],
     scratch: AttentionScratch,
     parameters: DeviceParameters,
 }
@@ -80,12 +84,18 @@ impl KnownAnswers {
             }
             on.weights(&StoredMatrix::new(format, &bytes, WEIGHTS[1]))
         });
-        let mut batches: [DeviceBatch; 2] = Default::default();
+        let mut batches: [DeviceBatch; 4] = Default::default();
         let sequence = |tokens, position, pages| BatchSequence { tokens, position, pages };
         on.load_batch([sequence(&IDS, 0, &[])], &mut batches[0]);
         on.load_batch(
             [sequence(&IDS[1..], 3, &[0]), sequence(&IDS[..1], 20, &[1])],
             &mut batches[1],
+        );
+        on.load_batch([sequence(&[0; LONG_ROWS], 0, &[])], &mut batches[2]);
+        let pages = &[4, 0, 3, 1, 2];
+        on.load_batch(
+            [sequence(&IDS[1..], 253, pages), sequence(&IDS[..1], 259, pages)],
+            &mut batches[3],
         );
         let digests = on.zeros(CASES.len());
         let operands = Operands {
@@ -199,12 +209,43 @@ fn attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
 }
 
 fn cached_attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
-    let cache = Some(part(&of.work, 0, 2, 2 * PAGE_TOKENS * 3));
-    let layer =
-        DeviceAttention { cache, ..layer(&of.batches[1], part(&of.inputs, 2_000, ROWS, 12), 3) };
-    of.on.store_kv(&layer);
+    let (cache, sinks) = (part(&of.work, 0, 2, 2 * PAGE_TOKENS * 3), part(&of.inputs, 0, 1, 2));
+    let layer = layer(&of.batches[1], part(&of.work, 900, ROWS, 12), 3);
+    let layer = DeviceAttention { cache: Some(cache), sinks: Some(sinks), ..layer };
+    of.on.rope_and_store_kv(&layer, part(&of.inputs, 0, 21, 2));
     of.on.attend(&layer, &mut of.scratch, part(&of.work, 800, ROWS, 6));
+    include(of, &of.scratch.statistics);
+    include(of, &of.scratch.scores);
     record(of);
+}
+
+/// Takes the paths of real models: aligned loads, both halves of a tile, and several chains.
+fn long_attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    for (batch, rows, width) in [(0, ROWS, 68), (2, LONG_ROWS, 4)] {
+        let layer = layer(&of.batches[batch], part(&of.inputs, 0, rows, 3 * width), width);
+        let (layer, out) = (DeviceAttention { window: 0, ..layer }, part(&of.work, 0, rows, width));
+        let (g, to) = (part(&of.inputs, 2_000, rows, width), &mut of.saved[0]);
+        of.on.attend(&layer, &mut of.scratch, out);
+        of.on.attend_backward(&layer, &mut of.scratch, [out, g], of.on.shaped(to, rows, 3 * width));
+        include(of, &of.saved[0]);
+        record(of);
+    }
+    let cache = Some(part(&of.inputs, 0, 5, 2 * PAGE_TOKENS * 4));
+    let layer = layer(&of.batches[3], part(&of.inputs, 3_000, ROWS, 12), 4);
+    let layer = DeviceAttention { cache, window: 0, ..layer };
+    of.on.attend(&layer, &mut of.scratch, part(&of.work, 0, ROWS, 4));
+    record(of);
+}
+
+fn wide_norms(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    for is_centred in [false, true] {
+        let [weights, bias, update] = [0, 300, 600].map(|at| part(&of.inputs, at, 1, 300));
+        let (bias, has_offset) = (is_centred.then_some(bias), is_centred);
+        let [x, y] = [0, 300].map(|at| part(&of.work, at, 1, 300));
+        of.on
+            .add_and_norm(&DeviceNorm { weights, bias, epsilon: 1e-5, has_offset }, [update, x, y]);
+        record(of);
+    }
 }
 
 fn norms(of: &mut Operands, record: &dyn Fn(&Operands)) {

@@ -70,7 +70,8 @@ impl LaunchList {
     /// Whether a launch has another grid or other arguments in a list with the same kernels.
     pub(super) fn differs_at(&self, index: usize, other: &Self) -> bool {
         let (own, others) = (&self.launches[index], &other.launches[index]);
-        own.grid != others.grid || self.words[own.words.clone()] != other.words[others.words.clone()]
+        own.grid != others.grid
+            || self.words[own.words.clone()] != other.words[others.words.clone()]
     }
 
     /// Passes a launch to a call of the driver, which must copy the arguments before it returns.

@@ -49,6 +49,7 @@ struct ProductArguments<'a> {
     terms: u32,
     epilogue: u32,
     scale: f32,
+    padding: u32,
 }
 
 impl<'a> DeviceProduct<'a> {
@@ -126,6 +127,7 @@ impl GpuStream {
             terms,
             epilogue,
             scale,
+            padding: 0,
         };
         let (kernel, tile) = match right.format() {
             _ if ExpertSegments::tokens(segments, out) <= NARROW[0] => {

@@ -2,6 +2,8 @@
 //!
 //! The entries of a list of rows or ids are on the device, so the caller must keep them in range.
 
+use std::ops::RangeInclusive;
+
 use super::arrays::{DeviceArray, DeviceMatrix, dimension};
 use super::stream::{GpuStream, THREADS};
 use super::weights::WeightsView;
@@ -9,6 +11,9 @@ use crate::exact::Activation;
 
 /// The number of rows that a block handles if each takes half a warp.
 pub(super) const HALF_WARPS: usize = 16;
+/// The widths of the heads that a whole block normalises in shared memory (`StagedPieces` in
+/// `cuda/exact/quads.cuh`). Half a warp is as fast for narrower ones.
+const STAGED_WIDTHS: RangeInclusive<usize> = 260..=8192;
 
 /// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise. A row that is
 /// wider than the weights consists of heads that are normalised separately.
@@ -47,6 +52,14 @@ impl DeviceNorm<'_> {
         };
         (argument, x.len() / width)
     }
+
+    /// Whether `exact_norm_staged` can process these operands.
+    fn is_staged(&self, operands: &[DeviceMatrix<'_>]) -> bool {
+        let width = self.weights.len();
+        let mut vectors = self.bias.iter().chain([&self.weights]);
+        let is_aligned = width.is_multiple_of(4) && vectors.all(|of| of.address.is_multiple_of(16));
+        STAGED_WIDTHS.contains(&width) && is_aligned && operands.iter().all(has_quads)
+    }
 }
 
 impl GpuStream {
@@ -59,11 +72,27 @@ impl GpuStream {
         saved: Option<[&mut DeviceArray; 2]>,
     ) {
         assert_eq!(x.shape(), y.shape(), "the shape of a result");
-        let (norm, heads) = norm.argument(x);
+        let (is_staged, (norm, heads)) = (norm.is_staged(&[x, y]), norm.argument(x));
         let (unit, factors) = saved.map_or_else(Default::default, |[unit, factors]| {
             (self.shaped(unit, x.rows(), x.columns()), self.shaped(factors, heads, 1).address)
         });
-        self.launch("exact_norm", half_warps(heads), &[&x, &norm, &y, &unit, &factors]);
+        if is_staged {
+            let (grid, absent) = ([heads, 1, 1], DeviceMatrix::<f32>::default());
+            self.launch("exact_norm_staged", grid, &[&x, &absent, &norm, &y, &unit, &factors]);
+        } else {
+            self.launch("exact_norm", half_warps(heads), &[&x, &norm, &y, &unit, &factors]);
+        }
+    }
+
+    /// Computes `x += update`, and normalises the sum into `y`. Wide rows take a single launch.
+    pub fn add_and_norm(&self, norm: &DeviceNorm<'_>, [update, x, y]: [DeviceMatrix<'_>; 3]) {
+        assert!(update.shape() == x.shape() && y.shape() == x.shape(), "the shapes agree");
+        if !norm.is_staged(&[update, x, y]) {
+            self.add(update, x);
+            return self.norm(norm, [x, y], None);
+        }
+        let ((norm, heads), absent) = (norm.argument(x), DeviceMatrix::<f32>::default());
+        self.launch("exact_norm_staged", [heads, 1, 1], &[&x, &update, &norm, &y, &absent, &0_u64]);
     }
 
     /// Computes the gradient of a norm's input from that of its output, `g`. The result is added to
@@ -209,6 +238,11 @@ impl GpuStream {
             &[&array.address(), &dimension(array.len()), &to.list(1)],
         );
     }
+}
+
+/// Whether every row starts at a multiple of 16 bytes, so that it can be loaded in quads.
+pub(super) const fn has_quads(x: &DeviceMatrix<'_>) -> bool {
+    x.address.is_multiple_of(16) && x.stride.is_multiple_of(4)
 }
 
 /// Returns the grid that has one thread for each value.

@@ -41,6 +41,7 @@ struct LayerArgument {
     weights: u64,
     bias: u64,
     rows: u32,
+    padding: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -55,6 +56,7 @@ struct Projection<'a> {
     row_bytes: u32,
     format: u32,
     resumes: u32,
+    padding: u32,
 }
 
 impl Activations {
@@ -159,6 +161,7 @@ impl GpuStream {
             weights: weights.address,
             bias: bias.map_or(0, |bias| bias.list(weights.rows())),
             rows: weights.rows,
+            padding: 0,
         };
         let projection = Projection {
             layers: std::array::from_fn(|index| {
@@ -172,6 +175,7 @@ impl GpuStream {
             row_bytes: first.row_bytes,
             format: first.format,
             resumes: x.resumes.into(),
+            padding: 0,
         };
         let tiles = layers.iter().map(|(weights, _)| weights.rows().div_ceil(tile_outputs)).sum();
         let grid = [tokens.div_ceil(tile_tokens), tiles, ExpertSegments::count(segments)];
