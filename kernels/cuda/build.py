@@ -8,28 +8,20 @@ import hashlib
 import os
 import pathlib
 import re
-import subprocess
 import sys
 import tempfile
-from collections import Counter
+
+from machine_code import HEADER, kernels, run
 
 HERE = pathlib.Path(__file__).parent
 PTX = HERE.parent / "ptx"
 # This is the PTX version of CUDA 11.0, which every driver since 2020 supports. ptxas rejects newer instructions.
 PTX_VERSION = "7.0"
 # Maps each PTX target to the architectures that a driver would compile it for.
-TARGETS = {75: [75], 80: [80, 86, 89, 90]}
+TARGETS = {75: [75], 80: [80, 86, 89, 90, 100, 120]}
 # These modules use no instruction that Turing lacks, so one file serves every architecture.
 PORTABLE = ["exact", "layers"]
-PORTABLE_TARGETS = {75: [75, 80, 86, 89, 90]}
-INNER = ["IMMA", "IDP", "FFMA", "FMUL", "FADD", "LDG", "LDS", "MOV"]
-
-
-def run(*command: object) -> str:
-    done = subprocess.run([str(part) for part in command], check=False, capture_output=True, text=True)
-    if done.returncode:
-        sys.exit(done.stdout + done.stderr)
-    return done.stdout + done.stderr
+PORTABLE_TARGETS = {75: [75, 80, 86, 89, 90, 100, 120]}
 
 
 def with_headers(source: pathlib.Path) -> bytes:
@@ -52,45 +44,21 @@ def compile_ptx(nvcc: pathlib.Path, source: pathlib.Path, target: int) -> pathli
     return out
 
 
-def weight(found: Counter[str]) -> float:
-    """Returns the fraction of a loop's instructions that are arithmetic."""
-    return sum(found[kind] for kind in INNER[:5]) / max(found["all"], 1)
-
-
-def inner_loop(machine_code: str) -> str:
-    """Counts, by kind, the instructions of the loop with the highest share of arithmetic."""
-    code = [(int(at, 16), text) for at, text in re.findall(r"/\*([0-9a-f]{4,})\*/\s+([^;]+);", machine_code)]
-    best: Counter[str] = Counter()
-    for end, text in code:
-        jump = re.search(r"BRA.* (0x[0-9a-f]+)", text)
-        if not jump or int(jump[1], 16) >= end:
-            continue
-        names = [re.sub(r"^@!?U?P\w+ +", "", other).split()[0] for at, other in code if int(jump[1], 16) <= at <= end]
-        kinds = Counter(kind for name in names for kind in INNER if kind in name.split(".")[0])
-        kinds["all"] = len(names)
-        if weight(kinds) > weight(best):
-            best = kinds
-    return " ".join(f"{kind} {count}" for kind, count in best.items())
-
-
 def report(tools: pathlib.Path, ptx: pathlib.Path, architecture: int, folder: str) -> bool:
+    """Assembles a module, prints a row for each kernel, and returns whether any spills registers."""
     cubin = pathlib.Path(folder) / "code.cubin"
-    assembler_log = run(tools / "ptxas", "-v", f"-arch=sm_{architecture}", ptx, "-o", cubin)
-    code = re.split(r"Function : ", run(tools / "cuobjdump", "-sass", cubin))[1:]
-    loops = {part.split()[0]: inner_loop(part) for part in code}
-    spilled = False
-    for part in re.split(r"Compiling entry function '", assembler_log)[1:]:
-        name = part.split("'")[0]
-        [registers] = re.findall(r"Used (\d+) registers", part)[:1]
-        spills = [int(count) for count in re.findall(r"(\d+) bytes spill", part)]
-        spilled |= any(spills)
-        print(f"| sm_{architecture} | {name} | {registers} | {sum(spills)} | {loops.get(name, '')} |")
-    return spilled
+    log = run(tools / "ptxas", "-v", f"-arch=sm_{architecture}", ptx, "-o", cubin)
+    parts = log.split("Compiling entry function '")[1:]
+    spills = {part.split("'")[0]: sum(map(int, re.findall(r"(\d+) bytes spill", part))) for part in parts}
+    threads = dict(re.findall(r"\.entry (\w+)\([^{]*?\.maxntid (\d+)", ptx.read_text()))
+    for kernel in kernels(tools, cubin):
+        print(kernel.row(spills[kernel.name], int(threads.get(kernel.name, 0))), flush=True)
+    return any(spills.values())
 
 
 def main() -> None:
     tools = pathlib.Path(sys.argv[1])
-    print("| for | kernel | registers | spilled bytes | inner loop |\n|---|---|---|---|---|")
+    print(HEADER)
     spilled = False
     with tempfile.TemporaryDirectory() as folder:
         for source in sorted(HERE.glob("*.cu")):
