@@ -3,10 +3,10 @@
 use crate::trials::Trial;
 use matrixai_kernels::gpu::{
     GpuDescription, OpenError,
-    exact::{ComputeDevice, DeviceError, ExactGpu},
+    exact::{ComputeDevice, DeviceError, ExactGpu, GPU_KERNELS_ENV, TunedKernel, Variant},
     list_gpus,
 };
-use std::{fmt, path::PathBuf, str::FromStr};
+use std::{ffi::OsStr, fmt, path::PathBuf, str::FromStr};
 
 /// The environment variable that names a mock driver's library, which then replaces NVIDIA's.
 pub const MOCK_DRIVER_ENV: &str = "MATRIXAI_MOCK_GPU";
@@ -42,6 +42,9 @@ pub enum SelectionError {
     /// The text is the GPU's name.
     #[error("cuda:{0} ({1}) is too old; a GPU must be of the Turing generation or later")]
     TooOld(u32, String),
+    /// The text is the variable's value.
+    #[error("{GPU_KERNELS_ENV} is `{0}`; set it to `auto` or `baseline`")]
+    UnknownKernels(String),
     #[error("cuda:{0} has failed its self-test: {1}")]
     Failed(u32, DeviceError),
 }
@@ -52,7 +55,10 @@ impl SelectionError {
     pub const fn faulty_gpu(&self) -> Option<u32> {
         match self {
             Self::Open(OpenError::Device(ordinal, _)) | Self::Failed(ordinal, _) => Some(*ordinal),
-            Self::Open(OpenError::Driver(_)) | Self::Missing(_) | Self::TooOld(..) => None,
+            Self::Open(OpenError::Driver(_))
+            | Self::Missing(_)
+            | Self::TooOld(..)
+            | Self::UnknownKernels(_) => None,
         }
     }
 }
@@ -72,25 +78,66 @@ pub fn visible_gpus() -> Result<Vec<GpuDescription>, SelectionError> {
         .map_err(|error| SelectionError::Open(OpenError::Driver(error)))
 }
 
+/// Whether [`GPU_KERNELS_ENV`] allows the tuned kernels, which is the default.
+///
+/// # Errors
+/// Fails if the variable has an unknown value.
+pub fn allows_tuned_kernels() -> Result<bool, SelectionError> {
+    parse_kernels(&std::env::var_os(GPU_KERNELS_ENV).unwrap_or_default())
+}
+
+fn parse_kernels(value: &OsStr) -> Result<bool, SelectionError> {
+    match value.to_str() {
+        Some("" | "auto") => Ok(true),
+        Some("baseline") => Ok(false),
+        _ => Err(SelectionError::UnknownKernels(value.display().to_string())),
+    }
+}
+
 /// Opens one of the [`visible_gpus`] and runs its whole self-test. The GPU will work for at most
 /// the fraction `share` of the time.
 ///
 /// # Errors
-/// Fails if the GPU does, or if any of its results differs from the CPU's.
-pub fn qualify(ordinal: u32, share: f64) -> Result<ExactGpu, DeviceError> {
-    let gpu = ExactGpu::open(ordinal, share)?;
-    Trial::self_test().iter().try_for_each(|trial| trial.compare(&gpu))?;
+/// Fails if the GPU does, or if any of its results differs from the CPU's even with the baseline.
+pub fn qualify(ordinal: u32, share: f64, allows_tuned: bool) -> Result<ExactGpu, DeviceError> {
+    let open = if allows_tuned { ExactGpu::open } else { ExactGpu::open_baseline };
+    let gpu = open(ordinal, share)?;
+    Trial::self_test().iter().try_for_each(|trial| pass_or_fall_back(trial, &gpu))?;
     Ok(gpu)
+}
+
+/// Runs a trial with the chosen variants, and gives up the tuned kernels if only the baseline passes.
+///
+/// # Errors
+/// Fails like [`Trial::compare`] with the baseline.
+pub fn pass_or_fall_back(trial: &Trial, gpu: &ExactGpu) -> Result<(), DeviceError> {
+    let test = match trial.compare(&gpu.without_comparisons()) {
+        Err(DeviceError::WrongAnswer(test)) if gpu.failure().is_none() => test,
+        // The known answers have failed within the trial, and that kernel is no longer used.
+        Err(DeviceError::TunedKernel(_)) => return pass_or_fall_back(trial, gpu),
+        outcome => return outcome,
+    };
+    let is_tuned =
+        |kernel: &TunedKernel| gpu.variants()[*kernel as usize].variant() == Variant::Tuned;
+    let suspects =
+        TunedKernel::ALL.into_iter().filter(|of| is_tuned(of) && gpu.has_run_unchecked(*of));
+    let suspects: Vec<_> = suspects.collect();
+    if suspects.is_empty() {
+        return Err(DeviceError::WrongAnswer(test));
+    }
+    suspects.into_iter().for_each(|kernel| gpu.reject_tuned(kernel, &test));
+    trial.compare(&gpu.without_comparisons())
 }
 
 impl DeviceChoice {
     /// Finds the device. `share` is as in [`qualify`].
     ///
     /// # Errors
-    /// Fails only if a particular GPU was asked for, and cannot be used.
+    /// Fails if a particular GPU was asked for and cannot be used, or like [`allows_tuned_kernels`].
     pub fn select(self, share: f64) -> Result<Selection, SelectionError> {
+        let allows_tuned = self == Self::Cpu || allows_tuned_kernels()?;
         let open = |gpu: &GpuDescription| {
-            qualify(gpu.ordinal, share).map_err(|error| match error {
+            qualify(gpu.ordinal, share, allows_tuned).map_err(|error| match error {
                 DeviceError::Unavailable(error) => {
                     SelectionError::Open(OpenError::Device(gpu.ordinal, error))
                 }
@@ -147,6 +194,13 @@ impl fmt::Display for DeviceChoice {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_misspelt_choice_of_kernels_is_not_taken_for_the_default() {
+        let parse = |value: &str| parse_kernels(value.as_ref()).ok();
+        let values = ["", "auto", "baseline", "base", "tuned"];
+        assert_eq!(values.map(parse), [Some(true), Some(true), Some(false), None, None]);
+    }
 
     #[test]
     fn choices_are_read_as_they_are_written() {

@@ -3,9 +3,14 @@
 #![forbid(unsafe_code)]
 
 mod choice;
+pub mod speed;
 pub mod trials;
 
 pub use choice::{
-    DeviceChoice, MOCK_DRIVER_ENV, Selection, SelectionError, mock_driver, qualify, visible_gpus,
+    DeviceChoice, MOCK_DRIVER_ENV, Selection, SelectionError, allows_tuned_kernels, mock_driver,
+    pass_or_fall_back, qualify, visible_gpus,
 };
-pub use matrixai_kernels::gpu::exact::{ComputeDevice, DeviceError, ExactGpu};
+pub use matrixai_kernels::gpu::exact::{
+    ChoiceReason, ComputeDevice, DeviceError, ExactGpu, GPU_KERNELS_ENV, PerKernel, TunedKernel,
+    Variant, VariantChoice,
+};

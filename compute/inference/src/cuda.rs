@@ -140,7 +140,7 @@ impl Backend for CudaBackend {
     }
 
     fn confirm(&self) -> Result<(), DeviceError> {
-        self.on.synchronise().and_then(|()| self.gpu.confirm())
+        self.gpu.confirm_work(&self.on)
     }
 
     fn free_bytes(&self) -> Option<u64> {

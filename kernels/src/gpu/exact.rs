@@ -5,18 +5,25 @@
 
 mod arrays;
 mod attention;
+mod comparison;
 mod graphs;
 mod known_answers;
 mod launch_list;
 mod launch_queue;
 mod loaded;
+mod model_shapes;
 mod optimiser;
+mod product_answers;
 mod products;
 mod rows;
+mod sampling;
+mod self_test;
+mod step_state;
 mod stream;
 mod tuned_products;
 mod variants;
 mod weights;
+mod workloads;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,10 +34,16 @@ pub use optimiser::{DeviceParameters, ExampleDither};
 pub use products::{DeviceProduct, ProductOutput};
 pub use rows::DeviceNorm;
 pub use stream::GpuStream;
+pub use variants::{
+    ChoiceReason, GPU_KERNELS_ENV, PerKernel, ProductKind, TunedKernel, Variant, VariantChoice,
+    VariantTimes,
+};
 pub use weights::{DeviceWeights, ExpertSegments, SEGMENT_ROWS, WeightsView};
+pub use workloads::SyntheticOperands;
 
-use known_answers::KnownAnswers;
 use loaded::LoadedDevice;
+use sampling::VariantMode;
+use self_test::SelfTest;
 
 /// The processor on which a model computes.
 #[derive(Debug, Clone, Default)]
@@ -44,36 +57,107 @@ pub enum ComputeDevice {
 /// the same device.
 #[derive(Debug, Clone)]
 pub struct ExactGpu {
-    known_answers: Arc<Mutex<KnownAnswers>>,
+    self_test: Arc<Mutex<SelfTest>>,
     loaded: Arc<LoadedDevice>,
+    /// The mode of the streams that this handle opens.
+    mode: VariantMode,
 }
 
 impl ExactGpu {
-    /// Opens a GPU that [`super::list_gpus`] has returned, and runs the known-answer tests. The
-    /// device will work for at most the fraction `share` of the time, which must be above 0.
+    /// Opens a GPU that [`super::list_gpus`] has returned, runs the known-answer tests, and chooses
+    /// the fastest correct variant of each product. The device will work for at most the fraction
+    /// `share` of the time, which must be above 0.
     ///
     /// # Errors
-    /// Fails if the driver does, or if a kernel gives a wrong answer.
+    /// Fails if the driver does, or if any kernel but a tuned one gives a wrong answer.
     pub fn open(ordinal: u32, share: f64) -> Result<Self, DeviceError> {
-        let loaded = Arc::new(LoadedDevice::open(ordinal, share)?);
-        let mut known_answers = KnownAnswers::new(GpuStream::new(&loaded));
-        known_answers.check()?;
-        Ok(Self { known_answers: Arc::new(Mutex::new(known_answers)), loaded })
+        Self::test(LoadedDevice::open(ordinal, share, true)?)
     }
 
-    /// Returns the names of all kernels.
+    /// Works like [`ExactGpu::open`], but never compiles or runs a tuned kernel.
+    ///
+    /// # Errors
+    /// Fails like [`ExactGpu::open`].
+    pub fn open_baseline(ordinal: u32, share: f64) -> Result<Self, DeviceError> {
+        Self::test(LoadedDevice::open(ordinal, share, false)?)
+    }
+
+    fn test(loaded: LoadedDevice) -> Result<Self, DeviceError> {
+        let loaded = Arc::new(loaded);
+        let self_test = Arc::new(Mutex::new(SelfTest::run(&loaded)?));
+        Ok(Self { self_test, loaded, mode: VariantMode::Checked })
+    }
+
+    /// Returns the names of all kernels but the tuned ones.
     pub fn kernels() -> impl Iterator<Item = &'static str> {
         loaded::kernel_names()
     }
 
-    /// Repeats the known-answer tests, which take only small launches. A result must not be
-    /// signed or sold unless this has succeeded after it was computed.
+    /// Returns the names of the tuned kernels for this device.
+    pub fn tuned_kernels(&self) -> impl Iterator<Item = &'static str> + use<> {
+        loaded::tuned_kernel_names(self.loaded.device.capability)
+    }
+
+    /// Returns the variants that the device uses now.
+    #[must_use]
+    pub fn variants(&self) -> PerKernel<VariantChoice> {
+        self.loaded.variants().choices().clone()
+    }
+
+    /// Waits until the device's variants differ from `known`, and returns them.
+    pub async fn variants_changed(
+        &self,
+        known: &PerKernel<VariantChoice>,
+    ) -> PerKernel<VariantChoice> {
+        let changed = || Some(self.variants()).filter(|now| now != known);
+        std::future::poll_fn(|context| self.loaded.poll(context, changed)).await
+    }
+
+    /// Whether a tuned kernel has computed any result without a comparison with the baseline.
+    #[must_use]
+    pub fn has_run_unchecked(&self, kernel: TunedKernel) -> bool {
+        self.loaded.variants().has_run_unchecked(kernel)
+    }
+
+    /// Returns a handle whose streams use one variant and compare nothing, for tests and
+    /// measurements. A tuned kernel that is not [`VariantChoice::is_usable`] is still never used.
+    #[must_use]
+    pub fn forcing(&self, variant: Variant) -> Self {
+        Self { mode: VariantMode::Forced(variant), ..self.clone() }
+    }
+
+    /// Returns a handle whose streams use the chosen variants and compare nothing, for a caller
+    /// that checks their results itself.
+    #[must_use]
+    pub fn without_comparisons(&self) -> Self {
+        Self { mode: VariantMode::Unchecked, ..self.clone() }
+    }
+
+    /// Gives up a tuned kernel that has failed a test of the caller's, which `test` names.
+    pub fn reject_tuned(&self, kernel: TunedKernel, test: &str) {
+        let reason = ChoiceReason::WrongAnswer(test.to_owned());
+        self.loaded.update_variants(|variants| variants.reject(kernel, reason));
+    }
+
+    /// Repeats the known-answer tests of the kernels in use, which take only small launches. A tuned
+    /// kernel that fails is given up, which stops the streams whose work it may have entered.
     ///
     /// # Errors
     /// Fails like [`ExactGpu::open`], or if the device has been withdrawn. Any failure withdraws it.
     pub fn confirm(&self) -> Result<(), DeviceError> {
-        let checked = self.known_answers.lock().unwrap_or_else(PoisonError::into_inner).check();
+        let checked = self.self_test.lock().unwrap_or_else(PoisonError::into_inner).repeat();
         checked.inspect_err(|error| self.loaded.withdraw(error.clone()))
+    }
+
+    /// Waits for a stream's work, and confirms the device. A result must not be signed or sold
+    /// unless this has succeeded after it was computed.
+    ///
+    /// # Errors
+    /// Returns the failure of the stream or of the device.
+    pub fn confirm_work(&self, on: &GpuStream) -> Result<(), DeviceError> {
+        on.synchronise()?;
+        self.confirm()?;
+        on.failure().cloned().map_or(Ok(()), Err)
     }
 
     /// Returns the failure for which the device has been withdrawn. It then computes nothing more.
@@ -84,13 +168,13 @@ impl ExactGpu {
 
     /// Waits until the device is withdrawn, and returns its failure.
     pub async fn withdrawn(&self) -> &DeviceError {
-        std::future::poll_fn(|context| self.loaded.poll_failure(context)).await
+        std::future::poll_fn(|context| self.loaded.poll(context, || self.failure())).await
     }
 
     /// Opens a stream, on which one model can compute independently of all others.
     #[must_use]
     pub fn stream(&self) -> GpuStream {
-        GpuStream::new(&self.loaded)
+        GpuStream::new(&self.loaded, self.mode)
     }
 
     /// Returns the driver's number of this GPU, as in `cuda:N`.
@@ -108,6 +192,12 @@ impl ExactGpu {
     pub fn memory_bytes(&self) -> u64 {
         self.loaded.device.memory_bytes
     }
+
+    /// Returns the nominal memory bandwidth, which follows from the memory's clock and bus width.
+    #[must_use]
+    pub fn memory_bytes_per_s(&self) -> Option<u64> {
+        Some(self.loaded.device.memory_bytes_per_s).filter(|rate| *rate > 0)
+    }
 }
 
 impl ComputeDevice {
@@ -117,14 +207,6 @@ impl ComputeDevice {
             Self::Cpu => None,
             Self::Gpu(gpu) => Some(gpu),
         }
-    }
-
-    /// Works like [`ExactGpu::confirm`], and always succeeds for the CPU.
-    ///
-    /// # Errors
-    /// Fails if the GPU is faulty or lost.
-    pub fn confirm(&self) -> Result<(), DeviceError> {
-        self.gpu().map_or(Ok(()), ExactGpu::confirm)
     }
 }
 

@@ -289,6 +289,10 @@ pub(crate) mod sys {
     driver_calls! {
         cuDeviceGetUuid(*mut CUuuid, i32);
         cuFuncSetAttribute(*mut c_void, CUfunction_attribute_enum, i32);
+        cuEventCreate(*mut *mut c_void, u32);
+        cuEventRecord(*mut c_void, CUstream);
+        cuEventElapsedTime(*mut f32, *mut c_void, *mut c_void);
+        cuEventDestroy_v2(*mut c_void);
         cuGraphCreate(*mut CUgraph, u32);
         cuGraphAddKernelNode(*mut CUgraphNode, CUgraph, *const CUgraphNode, usize, *const CUDA_KERNEL_NODE_PARAMS);
         cuGraphInstantiateWithFlags(*mut CUgraphExec, CUgraph, u64);

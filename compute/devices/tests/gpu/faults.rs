@@ -15,7 +15,7 @@ use std::{
 #[test]
 fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
     let Some(driver) = driver() else { return };
-    assert_eq!(ExactGpu::kernels().count(), 34);
+    assert_eq!(ExactGpu::kernels().count(), 35);
     for fault in
         ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()])
     {
@@ -54,9 +54,22 @@ fn planted_races_overruns_and_misalignments_are_found() {
 fn only_a_sound_device_qualifies() {
     let Some(driver) = driver() else { return };
     mock_gpu(&driver);
-    qualify(1, 1.0).unwrap();
+    qualify(1, 1.0, true).unwrap();
     driver.inject("flip exact_rope").unwrap();
-    assert_eq!(qualify(1, 1.0).unwrap_err(), DeviceError::WrongAnswer("attention".to_owned()));
+    assert_eq!(
+        qualify(1, 1.0, true).unwrap_err(),
+        DeviceError::WrongAnswer("attention".to_owned())
+    );
+}
+
+#[test]
+fn a_device_that_flushes_subnormal_numbers_is_refused() {
+    let Some(driver) = driver() else { return };
+    let gpu = mock_gpu(&driver);
+    driver.inject("subnormals").unwrap();
+    let refusal = DeviceError::WrongAnswer("subnormal numbers".to_owned());
+    assert_eq!(gpu.confirm().as_ref(), Err(&refusal));
+    assert_eq!(ExactGpu::open_baseline(0, 1.0).unwrap_err(), refusal);
 }
 
 #[test]

@@ -10,3 +10,4 @@ mod objectives;
 mod products;
 mod support;
 mod traffic;
+mod variants;

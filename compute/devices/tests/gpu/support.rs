@@ -1,6 +1,6 @@
 //! The mock driver, which the tests of one process take turns to use.
 
-use matrixai_devices::{ComputeDevice, ExactGpu};
+use matrixai_devices::{ComputeDevice, ExactGpu, TunedKernel, Variant};
 use matrixai_kernels::gpu::{MockDriver, list_gpus};
 use std::{
     io::{self, ErrorKind, Write as _},
@@ -35,6 +35,7 @@ pub(crate) fn mock_gpu(driver: &MockDriver) -> ExactGpu {
 }
 
 /// Runs a test with the CPU and with a real or a mock GPU, and asserts that its results are equal.
+/// If the test reaches a tuned kernel, it runs in both variants.
 pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
     name: &str,
     run: impl Fn(&ComputeDevice) -> T,
@@ -48,6 +49,16 @@ pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
         let first = list_gpus(None).unwrap().into_iter().find(|gpu| !gpu.is_too_old).unwrap();
         ExactGpu::open(first.ordinal, 1.0).unwrap()
     };
-    let gpu = ComputeDevice::Gpu(mock.as_deref().map_or_else(real, mock_gpu));
-    assert_eq!(run(&gpu), run(&ComputeDevice::Cpu), "{name}");
+    let (gpu, expected) = (mock.as_deref().map_or_else(real, mock_gpu), run(&ComputeDevice::Cpu));
+    let check = |variant| {
+        let found = run(&ComputeDevice::Gpu(gpu.forcing(variant)));
+        assert_eq!(found, expected, "{name} in the variant {variant:?}");
+    };
+    check(Variant::Tuned);
+    for choice in gpu.variants() {
+        assert!(!choice.is_fallback(), "{name}: {choice}");
+    }
+    if TunedKernel::ALL.into_iter().any(|kernel| gpu.has_run_unchecked(kernel)) {
+        check(Variant::Baseline);
+    }
 }

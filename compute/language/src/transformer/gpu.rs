@@ -66,7 +66,7 @@ impl GpuModel {
 
     /// Returns a model on the same GPU that shares the frozen tensors. The caller must set its weights.
     pub(super) fn fork(&self, plan: &Plan, store: &ParameterStore) -> Self {
-        let device = (self.gpu.clone(), self.gpu.stream());
+        let device = (self.gpu.clone(), self.on.fork());
         Self::assemble(device, (plan, store), Arc::clone(&self.frozen), self.tokens_max)
     }
 
@@ -149,7 +149,7 @@ impl GpuModel {
 
     /// Waits for the model's work, and repeats the device's known-answer tests.
     pub(super) fn confirm(&self) -> Result<(), DeviceError> {
-        self.on.synchronise().and_then(|()| self.gpu.confirm())
+        self.gpu.confirm_work(&self.on)
     }
 
     /// Returns the trainable weights. After a failure, which the stream records, they are zeros.

@@ -44,6 +44,21 @@ pub fn random_model(
     format: WeightFormat,
     seed: u32,
 ) -> Result<GgufWriter> {
+    periodic_model(architecture, decoder, format, seed, usize::MAX)
+}
+
+/// Works like [`random_model`], but repeats the values of each tensor after `period` blocks, so that
+/// a model of several gigabytes takes only seconds to generate.
+///
+/// # Errors
+/// Fails like [`random_model`].
+pub fn periodic_model(
+    architecture: &str,
+    decoder: &Decoder,
+    format: WeightFormat,
+    seed: u32,
+    period: usize,
+) -> Result<GgufWriter> {
     let architecture = FileArchitecture::named(architecture)?;
     let window = decoder.attention_kinds().iter().map(|kind| kind.window).max();
     let decoder = random_settings::converted(architecture, decoder);
@@ -81,9 +96,14 @@ pub fn random_model(
             (Some(&(_, mean)), _) | (None, Initialiser::Constant(mean)) => mean,
             _ => 0.0,
         };
-        let mut bytes = Vec::new();
-        for _ in 0..tensor.shape.iter().product::<usize>() / format.block().0 {
+        let (mut bytes, blocks) =
+            (Vec::new(), tensor.shape.iter().product::<usize>() / format.block().0);
+        for _ in 0..blocks.min(period) {
             push_block(&mut bytes, format, mean, shift, &mut draw);
+        }
+        if blocks > period {
+            bytes = bytes.repeat(blocks.div_ceil(period));
+            bytes.truncate(blocks * format.block().1);
         }
         writer = writer.tensor(&name, &tensor.shape, format, &bytes);
     }

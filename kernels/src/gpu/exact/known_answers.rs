@@ -29,7 +29,7 @@ const IDS: [u32; ROWS] = [2, 0, 1, 2, 2, 0, 1, 1, 2];
 /// The name of each group of kernels, its test, and the digest of that test's results.
 type Case = (&'static str, fn(&mut Operands, &dyn Fn(&Operands)), u32);
 
-const CASES: [Case; 12] = [
+const CASES: &[Case] = &[
     ("matrix products", products, 0x8c9c_543e),
     ("products with stored weights", stored_products, 0x4699_040c),
     ("products in int8", int8_products, 0x5184_4d7e),
@@ -42,6 +42,8 @@ const CASES: [Case; 12] = [
     ("embeddings", embeddings, 0xbc5f_ecce),
     ("the loss", loss, 0x3dcc_2ff3),
     ("the optimiser", optimiser, 0x2c97_1ea1),
+    ("subnormal numbers", subnormals, 0xbbab_d9c1),
+    ("checksums", checksums, 0x402a_35a1),
 ];
 
 #[derive(Debug)]
@@ -155,6 +157,33 @@ fn part(array: &DeviceArray, at: usize, rows: usize, columns: usize) -> DeviceMa
 /// Adds a hash of another array to the work array's last word, and so to the case's digest.
 fn include<T>(of: &Operands, array: &DeviceArray<T>) {
     of.on.digest(array, of.work.slice(WORK - 1..WORK, 1).as_words());
+}
+
+/// A device that flushes subnormal inputs or results to zero would lose a dispute about a model
+/// that a buyer has chosen for the purpose.
+fn subnormals(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    let [x, w] = [0, 500].map(|at| part(&of.inputs, at, ROWS, ROWS));
+    let [tiny, sums, products, normed, activated] =
+        std::array::from_fn(|n| part(&of.work, 100 * n, ROWS, ROWS));
+    // The factor is 2⁻¹³², which makes all of these results subnormal.
+    let scale = ProductOutput::Scale(f32::from_bits(1 << 17));
+    of.on.multiply(DeviceProduct::of(x, w, true), scale, tiny);
+    of.on.copy(tiny, sums);
+    of.on.add(tiny, sums);
+    of.on.multiply(DeviceProduct::of(tiny, w, false), ProductOutput::Overwrite(None), products);
+    let weights = w.row_range(0..1);
+    let norm = DeviceNorm { weights, bias: None, epsilon: 0.5, has_offset: false };
+    of.on.norm(&norm, [tiny, normed], None);
+    of.on.activate(Activation::Gelu, tiny, activated);
+    record(of);
+}
+
+/// A faulty checksum would let every comparison of the variants succeed.
+fn checksums(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    let sum = part(&of.work, 0, 1, 1).list(1);
+    of.on.add_checksum(part(&of.inputs, 0, 1, INPUTS), 1, sum);
+    of.on.add_checksum(part(&of.inputs, 0, 3, 40).column_range(2..35), -1, sum);
+    record(of);
 }
 
 fn products(of: &mut Operands, record: &dyn Fn(&Operands)) {

@@ -3,7 +3,7 @@
 use super::arrays::{DeviceArray, DeviceMatrix};
 use super::stream::{GpuStream, THREADS};
 use super::tuned_products::{self, Activations, GROUP_WORDS, LAYERS_MAX, Layer};
-use super::variants::{TunedKernel, TunedProduct, Variant};
+use super::variants::{ProductKind, TunedKernel, TunedProduct, Variant, WeightLayout};
 use super::weights::{ExpertSegments, WeightsView};
 use crate::exact::{GROUP, WeightFormat};
 
@@ -179,6 +179,9 @@ impl GpuStream {
             self.quantise(x, 0, groups);
         }
         let (mut first, tokens) = (0, ExpertSegments::tokens(segments, out));
+        let layout = segments.map_or(WeightLayout::OutputMajor, |_| {
+            WeightLayout::Experts(tokens.next_power_of_two())
+        });
         let alike = layers.chunk_by(|(one, _), (next, _)| one.has_rows_like(*next));
         for layers in alike.flat_map(|layers| layers.chunks(LAYERS_MAX)) {
             let (format, outputs) =
@@ -188,7 +191,16 @@ impl GpuStream {
             let baseline = |out: DeviceMatrix<'_>| {
                 self.project_baseline((x, groups.address()), segments, layers, out)
             };
-            let Some(kernel) = tuned_products::kernel_for(layers, tokens) else {
+            let describe = |rows, tokens| {
+                let kernel = tuned_products::kernel_for(layers, tokens)?;
+                Some(TunedProduct { kernel, format, shape: [rows, outputs, x.columns()], layout })
+            };
+            // A rehearsal has no valid segments, so products of experts are compared at their first use.
+            if segments.is_none() {
+                let weights = (ProductKind::Projection, layers.iter().map(|of| of.0));
+                self.compare_if_rehearsing(weights, tokens, |rows| describe(rows, rows));
+            }
+            let Some(product) = describe(out.rows(), tokens) else {
                 baseline(out);
                 continue;
             };
@@ -196,8 +208,6 @@ impl GpuStream {
                 true => Activations::quantised(groups.address(), x.columns()),
                 false => Activations::floats(x),
             };
-            let product =
-                TunedProduct { kernel, format, shape: [out.rows(), outputs, x.columns()] };
             self.run_product(product, out, |variant, out| match variant {
                 Variant::Baseline => baseline(out),
                 Variant::Tuned => self.project_tuned(activations, segments, layers, out),
@@ -255,9 +265,19 @@ impl GpuStream {
         let scratch_words = tuned_products::requantised_words(weights);
         let scratch = self.quantise(x, scratch_words, groups);
         let (groups, format) = (groups.address(), weights.format());
-        let shape = [x.rows(), out.columns(), x.columns()];
-        let product = TunedProduct { kernel: TunedKernel::Int8, format, shape };
-        self.run_product(product, out, |variant, out| match variant {
+        let layout =
+            if is_transposed { WeightLayout::OutputMajor } else { WeightLayout::InputMajor };
+        let describe = |rows| TunedProduct {
+            kernel: TunedKernel::Int8,
+            format,
+            shape: [rows, out.columns(), x.columns()],
+            layout,
+        };
+        let kind = ProductKind::Int8 { is_transposed };
+        self.compare_if_rehearsing((kind, [weights].into_iter()), x.rows(), |rows| {
+            Some(describe(rows))
+        });
+        self.run_product(describe(x.rows()), out, |variant, out| match variant {
             Variant::Baseline => {
                 let (along_terms, grid) =
                     (u32::from(is_transposed), grid(out, None, WIDE_QUANTISED));

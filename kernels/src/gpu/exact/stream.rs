@@ -18,6 +18,8 @@ use crate::cuda::sys::{self, CUresult, CUstream};
 use super::arrays::{Allocation, DeviceArray, DeviceMatrix, Word, dimension};
 use super::launch_queue::{LaunchQueue, lock};
 use super::loaded::{DeviceError, LoadedDevice};
+use super::sampling::VariantMode;
+use super::step_state::Comparisons;
 use crate::gpu::DriverError;
 use crate::throttle::Stopped;
 
@@ -39,7 +41,11 @@ pub struct GpuStream {
     queue: Arc<Mutex<LaunchQueue>>,
     stream: Option<Stream>,
     staging: Mutex<Staging>,
+    pub(super) comparisons: Mutex<Comparisons>,
     pub(super) device: Arc<LoadedDevice>,
+    pub(super) mode: VariantMode,
+    /// The stream's place in the order in which the device's streams were opened.
+    number: u64,
     /// A failure that concerns only this stream.
     failure: OnceLock<DeviceError>,
     is_rehearsing: AtomicBool,
@@ -88,12 +94,27 @@ impl<T: Word> DeviceArray<T> {
 }
 
 impl GpuStream {
-    pub(super) fn new(device: &Arc<LoadedDevice>) -> Self {
+    pub(super) fn new(device: &Arc<LoadedDevice>, mode: VariantMode) -> Self {
+        let number = device.variants().open_stream(mode);
+        Self::numbered(device, mode, number)
+    }
+
+    /// Opens a stream for a model that starts from the results of this stream's model, and that
+    /// must therefore stop whenever a faulty tuned kernel stops this one.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        Self::numbered(&self.device, self.mode, self.number)
+    }
+
+    fn numbered(device: &Arc<LoadedDevice>, mode: VariantMode, number: u64) -> Self {
         let mut opened = Self {
             queue: Arc::default(),
             stream: None,
             staging: Mutex::default(),
+            comparisons: Mutex::default(),
             device: Arc::clone(device),
+            mode,
+            number,
             failure: OnceLock::new(),
             is_rehearsing: AtomicBool::new(false),
         };
@@ -107,13 +128,17 @@ impl GpuStream {
     /// Returns the failure that has stopped this stream or its whole device.
     #[must_use]
     pub fn failure(&self) -> Option<&DeviceError> {
-        self.device.failure().or(self.failure.get())
+        self.device.failure().or(self.failure.get()).or_else(|| self.device.rejection(self.number))
     }
 
     /// Switches kernel launches off or on. A rehearsal of the largest batch allocates all memory
     /// that later batches need, and takes no time.
     pub fn set_rehearsing(&self, is_rehearsing: bool) {
         self.is_rehearsing.store(is_rehearsing, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_rehearsing(&self) -> bool {
+        self.is_rehearsing.load(Ordering::Relaxed)
     }
 
     /// Returns the device's free memory in bytes, or 0 after a failure.
@@ -225,7 +250,7 @@ impl GpuStream {
         let kernel = &self.device.kernels[name];
         let sizes = arguments.iter().map(|argument| size_of_val(*argument));
         assert!(sizes.eq(kernel.parameters.iter().copied()), "the arguments suit {name}");
-        let is_skipped = self.is_rehearsing.load(Ordering::Relaxed) || self.failure().is_some();
+        let is_skipped = self.is_rehearsing() || self.failure().is_some();
         if grid.contains(&0) || is_skipped {
             return;
         }
@@ -274,11 +299,13 @@ impl GpuStream {
 
     fn wait(&self, staging: &mut Staging) -> Result<(), Stopped> {
         self.set_decoding(false);
+        self.fetch_comparisons();
         // Copies that were queued before a failure may still use the pinned memory.
         if let Some(stream) = &self.stream {
             let waited = self.device.device.make_current().and_then(|()| stream.synchronize());
             self.attempt(|| Ok(waited?));
         }
+        self.settle_comparisons();
         staging.used = 0;
         if let Some(since) = staging.busy_since.take().filter(|_| self.device.idle_ratio > 0.0) {
             thread::sleep(since.elapsed().mul_f64(self.device.idle_ratio));
@@ -291,7 +318,7 @@ impl GpuStream {
     }
 
     /// Makes a call that cust does not wrap, after all deferred launches.
-    fn call(&self, call: impl FnOnce(CUstream) -> CUresult) {
+    pub(super) fn call(&self, call: impl FnOnce(CUstream) -> CUresult) {
         let Some(stream) = &self.stream else { return };
         self.attempt(|| {
             lock(&self.queue).flush()?;
@@ -300,7 +327,7 @@ impl GpuStream {
     }
 
     /// Calls the driver unless the stream has failed, and records any error.
-    fn attempt<T>(&self, call: impl FnOnce() -> Result<T, DeviceError>) -> Option<T> {
+    pub(super) fn attempt<T>(&self, call: impl FnOnce() -> Result<T, DeviceError>) -> Option<T> {
         if self.failure().is_some() {
             return None;
         }
