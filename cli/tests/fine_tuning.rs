@@ -87,6 +87,10 @@ fn check_plans_without_weights(cluster: &Cluster) {
 fn int8_and_recomputation_give_the_weights_of_a_local_run_and_a_proof() {
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.4"; 3]);
+    cluster.until("every worker has declared its speed in int8", |cluster| {
+        let found = cluster.run(&["market", "list", "--where", "int8_speedup >= 0.25"]).to_string();
+        cluster.workers.iter().all(|worker| found.contains(&worker.text("machine")))
+    });
     let home = cluster.home.path();
     fs::write(home.join("model.gguf"), random_model(1)).unwrap();
     let adapter = |options: &str, out: &str| {

@@ -7,8 +7,11 @@ use crate::{
     config::{Config, Programs, WorkerDevice},
     hardware::{self, VisibleGpus},
 };
-use matrixai_devices::{ComputeDevice, DeviceChoice, ExactGpu, SelectionError, visible_gpus};
+use matrixai_devices::{
+    ComputeDevice, DeviceChoice, ExactGpu, SelectionError, measure_int8_speedup, visible_gpus,
+};
 use matrixai_kernels::gpu::{ComputeMode, GpuDescription, Gpus};
+use matrixai_protocol::language::Int8Speedup;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -25,12 +28,27 @@ pub(crate) struct Devices {
     pub(crate) own: Vec<GpuDescription>,
     /// The GPUs that tasks may use, numbered as `nvidia-smi` does.
     pub(crate) task_gpus: Vec<u32>,
+    /// The speeds in int8 that were measured at the start. That of the CPU applies once the GPU of
+    /// language models has been withdrawn.
+    cpu_int8_speedup: Option<Int8Speedup>,
+    gpu_int8_speedup: Option<Int8Speedup>,
 }
 
 impl Devices {
     /// Opens the GPUs that the settings choose, and runs their self-tests. A GPU that fails is not
-    /// used, even if it was asked for.
+    /// used, even if it was asked for. Then measures the speed in int8.
     pub(crate) fn open(config: &Config) -> Result<Self, SelectionError> {
+        let mut devices = Self::open_gpus(config)?;
+        devices.cpu_int8_speedup = measure_int8_speedup(&ComputeDevice::Cpu);
+        if devices.gpu().is_some() {
+            devices.gpu_int8_speedup = measure_int8_speedup(&devices.models);
+        }
+        let (device, percent) = (devices.for_models(), devices.int8_speed_percent());
+        tracing::info!(%device, percent, "measured the speed of products in int8 relative to f32");
+        Ok(devices)
+    }
+
+    fn open_gpus(config: &Config) -> Result<Self, SelectionError> {
         if !config.gpus {
             return Ok(Self { task_gpus: allowed_for_tasks(config, &[]), ..Self::default() });
         }
@@ -56,7 +74,7 @@ impl Devices {
             own.retain(|gpu| gpu.ordinal == ordinal);
         }
         let task_gpus = allowed_for_tasks(config, &visible);
-        let mut devices = Self { drilling: Arc::default(), models, visible, own, task_gpus };
+        let mut devices = Self { models, visible, own, task_gpus, ..Self::default() };
         devices.drilling = Arc::new(devices.open_for_drilling(config, &rejected));
         devices.withhold_unavailable_gpus(config);
         Ok(devices)
@@ -120,6 +138,13 @@ impl Devices {
     /// Returns the device on which a model is loaded now.
     pub(crate) fn for_models(&self) -> ComputeDevice {
         self.gpu().cloned().map_or(ComputeDevice::Cpu, ComputeDevice::Gpu)
+    }
+
+    /// Returns the speed in int8 of the device on which a model is loaded now, as a percentage of its
+    /// speed in f32, or 0 if the measurement has failed.
+    pub(crate) fn int8_speed_percent(&self) -> u32 {
+        let speedup = self.gpu().map_or(self.cpu_int8_speedup, |_| self.gpu_int8_speedup);
+        speedup.map_or(0, Int8Speedup::percent)
     }
 
     /// Returns the size in bytes of the free memory that the ledger may measure.

@@ -80,7 +80,9 @@ use matrixai_protocol::access::TEAMS_RULES_VERSION;
 use matrixai_protocol::{
     Hash,
     ids::machine_id,
-    language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION},
+    language::{
+        BUYER_REWARDS_RULES_VERSION, INT8_SPEEDUP_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION,
+    },
     spec::EXTENDED_MODELS_RULES_VERSION,
 };
 use matrixai_streams::QUIET_LIBRARIES;
@@ -489,6 +491,10 @@ async fn run_worker(
                         delegated_keys: has_teams,
                         buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
                         extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,
+                        int8_speed_percent: match rules_version {
+                            INT8_SPEEDUP_RULES_VERSION.. => devices.int8_speed_percent(),
+                            _ => 0,
+                        },
                         ..arrays.containers.features()
                     };
                     declaration.set_features(takes_features.then(features));

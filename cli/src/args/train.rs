@@ -137,8 +137,8 @@ pub(crate) struct TrainOptions {
     /// merge that adapter without training.
     #[arg(long, help_heading = MODEL)]
     pub(crate) merge: bool,
-    /// Arithmetic of the products with the base model's weights. int8 needs LoRA, and is up to twice
-    /// as fast with nearly the same loss. Each gives the same bits on every machine [default: f32].
+    /// Arithmetic of the products with the base model's weights. int8 needs LoRA, and is faster on
+    /// many machines, with nearly the same loss. Each gives the same bits on every machine [default: f32].
     #[arg(long, value_enum, help_heading = MODEL)]
     pub(crate) precision: Option<PrecisionArg>,
     /// Keep only each layer's input and recompute the other activations in the backward pass, which

@@ -14,6 +14,7 @@ use matrixai_client::{
     Error, Result,
     training::language::{CheckpointFile, LanguageJob, LanguageOptions, LocalOutput, SyncMode},
 };
+use matrixai_devices::measure_int8_speedup;
 use matrixai_kernels::{Unthrottled, gpu::exact::DeviceError};
 use matrixai_language::{
     objective::ObjectiveEvaluation,
@@ -113,7 +114,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         prepared.shards().map_or(training_run, |store| training_run.with_shard_source(store));
     let may_recompute = options.recompute.is_none() && !training_run.language.options.recompute;
     let choice = resources::device_for(training_run.language.decoder.runs_on_gpu(), args.device);
-    let mut model = resources::on_device(choice, |device| {
+    let (mut model, device) = resources::on_device(choice, |device| {
         let load = || prepared.load_model(&training_run.weights_seed(), args.threads);
         match load()?.on_device(device) {
             Err(DeviceError::OutOfMemory) if may_recompute => {
@@ -121,8 +122,12 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
             }
             moved => moved,
         }
+        .map(|model| (model, device.clone()))
         .map_err(|error| device_error(&error))
     })?;
+    if let Some(note) = prepared.local_int8_note(|| measure_int8_speedup(&device)) {
+        output::note(&note);
+    }
     check_disk(directory, training_run.language, &options)?;
     let mut checkpoints = Checkpoints::new(CheckpointFile::new(directory, &context.spec, time));
     let start = checkpoints.resume(&mut model, training_run)?;

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod choice;
+mod precision;
 pub mod speed;
 pub mod trials;
 
@@ -14,3 +15,4 @@ pub use matrixai_kernels::gpu::exact::{
     ChoiceReason, ComputeDevice, DeviceError, ExactGpu, GPU_KERNELS_ENV, PerKernel, TunedKernel,
     Variant, VariantChoice,
 };
+pub use precision::measure_int8_speedup;

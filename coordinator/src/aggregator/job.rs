@@ -165,7 +165,8 @@ impl Epoch {
             (
                 language.work_of(language.sequence),
                 language.mean_work().max(1),
-                language.example_ops(),
+                // Until a member has been timed, int8 is not assumed to be faster than f32.
+                language.as_in_f32(language.example_ops().into()),
             )
         });
         let (batch, ops_per_token) = (job.spec.batch, ops as f64 / f64::from(mean_tokens));

@@ -6,6 +6,7 @@ mod cheating;
 pub(crate) mod cluster;
 mod disputes;
 mod failures;
+mod int8;
 mod owners;
 
 use crate::{

@@ -59,6 +59,7 @@ scenarios![
     outages,
     failed_rentals,
     failed_starts,
+    int8_speedup,
     interrupted,
     jobs,
     keys,

@@ -33,6 +33,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "delegated_keys": of.delegated_keys,
             "buyer_rewards": of.buyer_rewards,
             "extended_models": of.extended_models,
+            "int8_speedup": (of.int8_speed_percent > 0).then(|| f64::from(of.int8_speed_percent) / 100.0),
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

@@ -145,7 +145,7 @@ fn machines_keep_their_fields() {
          features.inference features.models_on_gpu features.verified_programs \
          features.disputes features.training_options features.storage features.shares_inputs \
          features.encryption features.marked_answers features.delegated_keys features.buyer_rewards \
-         features.extended_models",
+         features.extended_models features.int8_speedup",
     );
 }
 

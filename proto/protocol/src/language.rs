@@ -6,6 +6,7 @@ mod buyer_rewards;
 mod decoder;
 mod extensions;
 mod features;
+mod int8_speedup;
 mod layers;
 mod memory;
 mod objective;
@@ -16,6 +17,7 @@ pub use buyer_rewards::*;
 pub use decoder::*;
 pub use extensions::*;
 pub use features::*;
+pub use int8_speedup::*;
 pub use layers::LayerShape;
 pub use memory::{CacheSize, PAGE_TOKENS};
 pub use objective::*;
@@ -243,6 +245,21 @@ impl LanguageSpec {
     /// on 8-bit integers counts half, which is about its relative time on a CPU with VNNI.
     #[must_use]
     pub fn token_ops(&self) -> u64 {
+        self.token_ops_in(self.options.precision)
+    }
+
+    /// Scales an amount that is proportional to the billed operations to the amount for the same
+    /// training in f32. Deadlines use this, because int8 is not faster than f32 on every device.
+    #[must_use]
+    pub fn as_in_f32(&self, billed: u128) -> u128 {
+        if self.options.precision == Precision::F32 {
+            return billed;
+        }
+        let in_f32 = billed.saturating_mul(self.token_ops_in(Precision::F32).into());
+        in_f32.checked_div(self.token_ops().into()).unwrap_or(billed)
+    }
+
+    fn token_ops_in(&self, precision: Precision) -> u64 {
         let sampled = self.options.objective.groups().map_or(0, |settings| settings.max_tokens);
         let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens) + u64::from(sampled));
         let (multiplied, repeats) = (decoder.multiplied(), u64::from(self.options.recompute));
@@ -251,7 +268,7 @@ impl LanguageSpec {
         let repeated = 2 * repeats * (multiplied - unrepeated * u64::from(decoder.width));
         let weights = match self.lora {
             Some(_) => {
-                (4 * multiplied + repeated) / self.options.precision.speed_up()
+                (4 * multiplied + repeated) / precision.speed_up()
                     + (6 + 2 * repeats) * self.trainable_parameters()
             }
             None => 6 * multiplied + repeated,

@@ -365,6 +365,18 @@ impl TrainingSpec {
         example.saturating_mul(u64::from(self.batch) * u64::from(self.steps_per_round))
     }
 
+    /// Returns the operations of one task for which deadlines allow, which count int8 like f32.
+    #[must_use]
+    pub fn deadline_ops(&self) -> u128 {
+        self.as_in_f32(self.task_ops().into())
+    }
+
+    /// Works like [`LanguageSpec::as_in_f32`], and does not change the amount for an MLP.
+    #[must_use]
+    pub fn as_in_f32(&self, billed: u128) -> u128 {
+        self.language().map_or(billed, |language| language.as_in_f32(billed))
+    }
+
     /// Returns the credit that a machine earns for one verified task, in micro-ut (§4.1, kappa
     /// 1/16).
     #[must_use]

@@ -171,6 +171,10 @@ fn capacity_is_declared_in_each_session_with_ledger_time() {
         let mut link = fake.session().await;
         let second = link.declared().await;
         assert!(second.said_ms > first.said_ms, "{second:?}");
+        // The speed in int8 is measured once, at the start.
+        let [percent, repeated] =
+            [&first, &second].map(|of| of.features.as_ref().unwrap().int8_speed_percent);
+        assert!((25..=800).contains(&percent) && repeated == percent, "{first:?}, {second:?}");
         // The worker may declare that it is draining before it declares that it is going offline.
         let ((), farewell) = tokio::join!(worker.stop(), async {
             loop {

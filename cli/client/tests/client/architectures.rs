@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use std::fs;
 
 /// Returns the configuration of a tiny decoder.
-fn text_config(model_type: &str) -> Value {
+pub(crate) fn text_config(model_type: &str) -> Value {
     json!({
         "model_type": model_type, "vocab_size": scratch::VOCABULARY_MIN, "hidden_size": 32,
         "intermediate_size": 32, "num_hidden_layers": 2, "num_attention_heads": 2,
@@ -37,8 +37,12 @@ fn hybrid() -> Value {
     config
 }
 
-/// Prepares the training of a model whose weights are all zero.
 fn prepare(config: &Value, method: Option<TuningMethod>) -> Result<LanguageJob> {
+    prepare_with(config, LanguageOptions { steps: Some(200), method, ..Default::default() })
+}
+
+/// Prepares the training of a model whose weights are all zero.
+pub(crate) fn prepare_with(config: &Value, options: LanguageOptions) -> Result<LanguageJob> {
     let directory = tempfile::tempdir().unwrap();
     let model = directory.path().join("model");
     let decoder = ModelConfig::parse(&config.to_string()).unwrap().decoder;
@@ -62,9 +66,7 @@ fn prepare(config: &Value, method: Option<TuningMethod>) -> Result<LanguageJob> 
     let options = LanguageOptions {
         model: Some("model".into()),
         data: Some("lines.jsonl".into()),
-        steps: Some(200),
-        method,
-        ..Default::default()
+        ..options
     };
     LanguageJob::prepare(&options, &InputReader::new(directory.path()))
 }

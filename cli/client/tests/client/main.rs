@@ -9,6 +9,7 @@ mod arrays;
 mod fake;
 mod history;
 mod in_house;
+mod int8;
 mod language;
 mod offers;
 mod reserve;

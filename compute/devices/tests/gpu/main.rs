@@ -7,6 +7,7 @@ mod attention;
 mod faults;
 mod graphs;
 mod objectives;
+mod precision;
 mod products;
 mod support;
 mod traffic;

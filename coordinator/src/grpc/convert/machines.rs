@@ -147,6 +147,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         delegated_keys: state.abilities(row.id).contains(Abilities::DELEGATED_KEYS),
         buyer_rewards: state.abilities(row.id).contains(Abilities::BUYER_REWARDS),
         extended_models: state.abilities(row.id).contains(Abilities::EXTENDED_MODELS),
+        int8_speed_percent: state.abilities(row.id).int8_speedup().map_or(0, |of| of.percent()),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),

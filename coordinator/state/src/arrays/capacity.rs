@@ -72,8 +72,11 @@ pub(crate) fn declare_capacity(
     let is_confirmed = cmd.abilities.contains(Abilities::DECRYPTS)
         && state.authorisations(machine.0).next().is_some();
     let abilities = abilities.with(Abilities::CONFIRMED, is_confirmed);
-    let abilities_changed = state.machines.set_abilities(machine, abilities);
-    let changes = [features_changed, step_sync_changed, decoders_changed, abilities_changed];
+    // The speed in int8 is measured anew at every start, and a different one must not disturb any task.
+    let abilities_changed =
+        state.abilities(machine).with_int8_speedup(abilities.int8_speedup()) != abilities;
+    let claims_changed = state.machines.set_abilities(machine, abilities);
+    let changes = [features_changed, step_sync_changed, decoders_changed, claims_changed];
     if allowed != cmd.programs || changes.contains(&true) {
         state.machines.set_programs(&machine, cmd.programs);
         machine_changed(state, ctx, machine);

@@ -8,6 +8,7 @@ use crate::{
 };
 use matrixai_protocol::{
     array::{ArraySpec, Capacity, Custody, GangNetwork, Program},
+    language::Int8Speedup,
     reruns::{ReportedFuel, RerunTerms},
     verification::VerificationTerms,
 };
@@ -339,7 +340,7 @@ pub struct DeclareCapacity {
 }
 
 /// A set of things that a worker claims to be able to do. A new ability takes the next bit, and
-/// needs no migration.
+/// needs no migration. The highest byte holds the worker's [`Int8Speedup`], or 0 if it has declared none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abilities(u32);
 
@@ -387,6 +388,20 @@ impl Abilities {
     #[must_use]
     pub const fn with(self, other: Self, has_them: bool) -> Self {
         if has_them { Self(self.0 | other.0) } else { self }
+    }
+
+    /// Returns the speed in int8 that the worker claims to have measured.
+    #[must_use]
+    pub fn int8_speedup(self) -> Option<Int8Speedup> {
+        let [stored, ..] = self.0.to_be_bytes();
+        Int8Speedup::from_byte(stored)
+    }
+
+    /// Returns this set with another speed in int8.
+    #[must_use]
+    pub fn with_int8_speedup(self, speedup: Option<Int8Speedup>) -> Self {
+        let [_, high, middle, low] = self.0.to_be_bytes();
+        Self(u32::from_be_bytes([speedup.map_or(0, Int8Speedup::to_byte), high, middle, low]))
     }
 }
 

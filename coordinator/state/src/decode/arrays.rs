@@ -17,8 +17,9 @@ use matrixai_proto::{
     convert::{optional, resources},
     v1,
 };
-use matrixai_protocol::array::{
-    Capacity, GRACE_S_DEFAULT, GangNetwork, OFFLINE_S_DEFAULT, Program,
+use matrixai_protocol::{
+    array::{Capacity, GRACE_S_DEFAULT, GangNetwork, OFFLINE_S_DEFAULT, Program},
+    language::Int8Speedup,
 };
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
@@ -214,6 +215,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::DELEGATED_KEYS, c.delegated_keys)
         .with(Abilities::BUYER_REWARDS, c.training_options && c.buyer_rewards)
         .with(Abilities::EXTENDED_MODELS, c.training_options && c.extended_models)
+        .with_int8_speedup(Int8Speedup::from_percent(c.int8_speed_percent))
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

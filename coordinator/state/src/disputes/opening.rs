@@ -139,13 +139,14 @@ fn party(state: &State, claimed: &Claimed, player: Player) -> Option<Party> {
         }
         Player::Buyer(account) => (account, reference),
     };
-    let scaled_ms =
-        u128::from(claimed.work_ms).saturating_mul(reference.into()).checked_div(speed.into());
+    let spec = state.jobs.get(&claimed.job).map(|row| &row.spec);
+    let billed_ms = u128::from(claimed.work_ms);
+    let reference_ms = spec.map_or(billed_ms, |spec| spec.as_in_f32(billed_ms));
+    let scaled_ms = reference_ms.saturating_mul(reference.into()).checked_div(speed.into());
     let work_ms = scaled_ms
         .filter(|_| reference > 0)
         .map_or(claimed.work_ms, |ms| ms.try_into().unwrap_or(u64::MAX));
-    let inputs_ms =
-        state.jobs.get(&claimed.job).map_or(LOADING_MS, |row| language::transfer_ms(&row.spec));
+    let inputs_ms = spec.map_or(LOADING_MS, language::transfer_ms);
     let allowance_ms = work_ms
         .saturating_mul(funds::REPETITIONS * SLACK)
         .saturating_add(inputs_ms)

@@ -39,7 +39,7 @@ pub(super) fn reduction_ms(row: &JobRow) -> u64 {
         return 0;
     }
     let slowest = row.members.iter().map(|member| member.speed_matched).min().unwrap_or(0);
-    leases::lease_ms(row.spec.task_ops().into(), slowest).saturating_add(transfer_ms(&row.spec))
+    leases::lease_ms(row.spec.deadline_ops(), slowest).saturating_add(transfer_ms(&row.spec))
 }
 
 /// Returns the extra time, in ms, for verifying this many segments. One machine may be elected for

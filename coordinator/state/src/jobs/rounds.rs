@@ -156,8 +156,7 @@ pub(crate) fn on_slot_assigned(
 ) -> Option<u64> {
     let speed = speeds::fgemm(state, machine);
     let row = state.jobs.rows.get_mut(&job)?;
-    let (task_ops, transfer_ms) =
-        (u128::from(row.spec.task_ops()), language::transfer_ms(&row.spec));
+    let (task_ops, transfer_ms) = (row.spec.deadline_ops(), language::transfer_ms(&row.spec));
     let lease =
         row.member_mut(machine)?.leases.iter_mut().find(|lease| lease.attempt == attempt)?;
     let ops = task_ops.saturating_mul(lease.left.len() as u128);

@@ -173,6 +173,10 @@ impl<'a> MachineRows<'a> {
             NumberAttribute::Gpus => {
                 return Some((Number::whole(self.features()?.gpus.into()), Provenance::Claimed));
             }
+            NumberAttribute::Int8Speedup => {
+                let percent = self.abilities.get(&self.machine?.id)?.int8_speedup()?.percent();
+                return Some((Number::ratio(percent.into(), 100)?, Provenance::Claimed));
+            }
             NumberAttribute::SpeedIgemm => return speed(Kernel::Igemm),
             NumberAttribute::SpeedFgemm => return speed(Kernel::Fgemm),
             NumberAttribute::SpeedMemwalk => return speed(Kernel::Memwalk),
@@ -367,6 +371,7 @@ impl<'a> OfferRows<'a> {
             | NumberAttribute::TotalPower
             | NumberAttribute::Reliability
             | NumberAttribute::PoolReliability
+            | NumberAttribute::Int8Speedup
             | NumberAttribute::Age => return self.of.number_with_provenance(attribute),
         };
         Some((of_ledger, Provenance::Ledger))

@@ -96,6 +96,7 @@ impl AttributeSource for Buyer {
             | NumberAttribute::GpuRam
             | NumberAttribute::Gpus
             | NumberAttribute::PoolReliability
+            | NumberAttribute::Int8Speedup
             | NumberAttribute::DiskSpeed
             | NumberAttribute::Network
             | NumberAttribute::SpeedIgemm

@@ -62,7 +62,7 @@ fn segment_ms(row: &JobRow, steps: &StepRow) -> u64 {
     let speed = speeds.iter().rev().take(2).min().copied().unwrap_or(0);
     let start_bytes = row.spec.language().map_or(0, |language| language.start_bytes());
     let step_bytes = u64::from(row.spec.steps_per_round).saturating_mul(STEP_BYTES);
-    leases::lease_ms(row.spec.task_ops().into(), speed)
+    leases::lease_ms(row.spec.deadline_ops(), speed)
         .saturating_add(start_bytes.saturating_add(row.spec.dataset_bytes) / LINK_BYTES_PER_MS)
         .saturating_add(transfer_ms(row, step_bytes.saturating_add(CHECKPOINT_BYTES)))
         .saturating_add(reward_wait_ms(&row.spec).into())
@@ -76,7 +76,8 @@ pub(super) fn has_time_for_segment(now_ms: u64, row: &JobRow, steps: &StepRow) -
 /// Returns the time allowed for a check, in ms, if its verifier has this many tokens to recompute
 /// in all of its checks.
 pub(super) fn check_ms(row: &JobRow, steps: &StepRow, verifier: &Member, tokens: u64) -> u64 {
-    let own_ms = leases::lease_ms(billing::operations(&row.spec, tokens), verifier.speed_matched);
+    let ops = row.spec.as_in_f32(billing::operations(&row.spec, tokens));
+    let own_ms = leases::lease_ms(ops, verifier.speed_matched);
     segment_ms(row, steps).saturating_mul(CHECK_SEGMENTS).saturating_add(own_ms)
 }
 

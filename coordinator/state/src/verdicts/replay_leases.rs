@@ -113,7 +113,7 @@ pub(crate) fn on_slot_assigned(
     attempt: u32,
 ) -> Option<u64> {
     let row = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying)?;
-    let ops = u128::from(row.spec.task_ops());
+    let ops = row.spec.deadline_ops();
     let replay =
         state.verdicts.replays.get(&(job, segment)).filter(|replay| replay.attempt == attempt)?;
     let speed = speeds::fgemm(state, replay.verifier?);

@@ -150,6 +150,7 @@ mod tests {
                 price,
                 speed,
                 gain: 2.0,
+                precision: Default::default(),
                 is_gpu: false,
                 is_nearby,
                 round_trip_s: 0.0,

@@ -3,6 +3,7 @@
 use super::{
     choice::{self, Choice, PredictedTimes},
     in_house::InHouseTerms,
+    int8_gain::{self, Hardware, PrecisionSpeed},
     options::SyncMode,
     preparation::{LanguageJob, recomputing},
     proposal::SpendingLimits,
@@ -29,7 +30,7 @@ use crate::{
 };
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::{
-    language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION, Precision},
+    language::{BUYER_REWARDS_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION},
     spec::TrainingSpec,
 };
 use std::sync::LazyLock;
@@ -45,9 +46,6 @@ const STEP_RULES_VERSION: u32 = 5;
 /// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first
 /// machine with the same CPU model is offered.
 static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
-/// The speed of products in int8 relative to those in f32 on the local CPU.
-pub(super) static LOCAL_INT8_SPEED_UP: LazyLock<Option<f64>> =
-    LazyLock::new(work::measure_int8_speed_up);
 
 /// The market as one buyer sees it.
 struct Market<'a> {
@@ -292,6 +290,13 @@ impl LanguageJob {
         }
         let recomputes = plan.spec.language().is_some_and(|language| language.options.recompute);
         lines.extend((recomputes && self.may_recompute).then(|| summary::recomputation_line(true)));
+        let int8_speedup = plan.int8_speedup();
+        if let Some(general) = lines.iter_mut().find(|line| **line == summary::int8_hint_line())
+            && let Some(specific) = int8_gain::advice_line(&plan.spec, int8_speedup)
+        {
+            *general = specific;
+        }
+        lines.extend(int8_gain::note(&plan.spec, int8_speedup, Hardware::Planned));
         [lines, plan.summary_lines(self.public)].concat().join("\n")
     }
 
@@ -539,15 +544,6 @@ impl Supply {
     }
 }
 
-/// Returns the ratio of this training's speed to `fgemm` speed on the local CPU.
-fn local_gain(spec: &TrainingSpec) -> Option<f64> {
-    let correction = spec
-        .language()
-        .filter(|language| language.options.precision == Precision::Int8)
-        .and_then(|language| Some(work::int8_correction(language, (*LOCAL_INT8_SPEED_UP)?)));
-    Some((*LOCAL_GAIN)? / correction.unwrap_or(1.0))
-}
-
 pub(super) fn candidate(offered: &OfferedMachine, spec: &TrainingSpec) -> Option<Candidate> {
     let machine = &offered.machine;
     let speed = split_speed(machine)?;
@@ -565,10 +561,9 @@ pub(super) fn candidate(offered: &OfferedMachine, spec: &TrainingSpec) -> Option
         speed: speed.ops_per_s,
         gain: match is_gpu {
             true => work::GPU_GAIN,
-            false => {
-                has_local_cpu.then(|| local_gain(spec)).flatten().unwrap_or(work::DEFAULT_GAIN)
-            }
+            false => has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
         },
+        precision: PrecisionSpeed::of(machine, spec),
         is_gpu,
         is_nearby: (1..=NEARBY_ROUND_TRIP_US).contains(&machine.round_trip_us),
         round_trip_s: 1e-6 * round_trip_us as f64,

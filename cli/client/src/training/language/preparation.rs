@@ -5,6 +5,7 @@ use super::ShardStore;
 use super::{
     corpus::Corpus,
     hyperparameters,
+    int8_gain::{self, Hardware},
     metadata::ModelMetadata,
     objective,
     options::{LanguageOptions, Precision, SyncMode},
@@ -17,7 +18,7 @@ use super::{
 use crate::{Error, Result, training::InputReader};
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::{
-    language::{LanguageSpec, SEQUENCE_MAX, TrainingOptions},
+    language::{Int8Speedup, LanguageSpec, SEQUENCE_MAX, TrainingOptions},
     spec::{Model, TrainingSpec},
 };
 use matrixai_texts::{
@@ -203,7 +204,6 @@ impl LanguageJob {
         summary.extend(summary::option_lines(&language, options));
         summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
         summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
-        summary.extend(super::int8_gain::line(&language));
         summary.extend(notes.iter().map(|note| summary::line("Note", note)));
         let metadata = ModelMetadata::new(
             texts,
@@ -252,6 +252,13 @@ impl LanguageJob {
     /// and checks a cluster's limits.
     pub const fn spec(&self) -> &TrainingSpec {
         &self.spec
+    }
+
+    /// Returns a note if the training is in int8 but gains little from that on the local device.
+    /// `measure` returns that device's speedup, and is called only for a training in int8.
+    pub fn local_int8_note(&self, measure: impl FnOnce() -> Option<Int8Speedup>) -> Option<String> {
+        let speedup = int8_gain::is_int8(&self.spec).then(measure)??;
+        int8_gain::note(&self.spec, int8_gain::ratio(speedup), Hardware::Local)
     }
 
     /// Returns the tokenized examples.

@@ -236,6 +236,11 @@ impl RentalPlan {
         reason.chain(work).chain(self.payee_lines()).chain(terms).collect()
     }
 
+    /// Returns the speed of the planned machines' products in int8 relative to f32.
+    pub(super) fn int8_speedup(&self) -> f64 {
+        self.selection.int8_speedup(self.spec.sync.is_step())
+    }
+
     fn readers_text(&self, public: bool) -> String {
         match &self.encryption {
             Some(encryption) if self.is_in_house() => encryption.in_house_readers_text(),

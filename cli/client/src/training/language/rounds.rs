@@ -106,15 +106,14 @@ impl RoundsPlanner<'_> {
     ) -> Result<TrainingSpec> {
         let options = self.options;
         let language = single_machine.language().expect("a language model's training");
-        let step_s = |speed: u64| {
-            language.example_ops() as f64 * f64::from(single_machine.batch) / speed as f64
-        };
+        let step_ops = language.example_ops() as f64 * f64::from(single_machine.batch);
+        let step_s = step_ops / selection.slowest_in_precision();
         let link_s = |bytes: u64| {
             bytes as f64 * 8e-6 / f64::from(options.link_mbit.unwrap_or(LINK_MBIT).max(1))
         };
         let transfer_s = link_s(delta::bytes(language) * u64::from(selection.machines));
         let shortest_s = SEGMENT_S_MIN.max(SEGMENT_OVER_TRANSFER * transfer_s);
-        let shortest = (FMA_GAIN_MAX * shortest_s / step_s(selection.slowest)).ceil() as u32;
+        let shortest = (FMA_GAIN_MAX * shortest_s / step_s).ceil() as u32;
         let spec =
             split_into_rounds(single_machine, language, selection.machines, shortest, options)?;
         spec.validate().map_err(|error| {

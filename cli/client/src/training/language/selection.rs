@@ -5,6 +5,7 @@
 //! An order does not name its machines. The market matches the cheapest offers that satisfy its
 //! query, so a selection always consists of the cheapest machines above some speed.
 
+use super::int8_gain::PrecisionSpeed;
 use std::collections::BTreeSet;
 
 /// The largest number of machines selected by default for rounds. With three, a majority decides on
@@ -35,6 +36,7 @@ pub(super) struct Candidate {
     /// The ratio of the machine's expected training speed to its speed on the `fgemm` matrix
     /// product benchmark.
     pub(super) gain: f64,
+    pub(super) precision: PrecisionSpeed,
     /// Whether the machine trains on a GPU.
     pub(super) is_gpu: bool,
     /// Whether the round-trip time is so short that the machine must share a network with the
@@ -47,7 +49,12 @@ pub(super) struct Candidate {
 impl Candidate {
     /// Returns the time in seconds that the machine needs for `ops` operations of training.
     pub(super) fn compute_s(&self, ops: f64) -> f64 {
-        ops / (self.gain * self.speed as f64)
+        ops / (self.gain * self.speed_in_precision())
+    }
+
+    /// Returns the `fgemm` speed, corrected for the machine's speed in the training's precision.
+    fn speed_in_precision(&self) -> f64 {
+        self.precision.factor * self.speed as f64
     }
 
     /// Returns the machine's hourly price times `seconds`.
@@ -93,7 +100,22 @@ impl MachineSelection {
     }
 
     fn speed(&self) -> f64 {
-        f64::from(self.machines) * self.slowest as f64
+        f64::from(self.machines) * self.slowest_in_precision()
+    }
+
+    /// Returns the lowest `fgemm` speed of a member, corrected for the training's precision.
+    pub(super) fn slowest_in_precision(&self) -> f64 {
+        self.members.iter().map(Candidate::speed_in_precision).fold(f64::INFINITY, f64::min)
+    }
+
+    /// Returns the speed of the members' products in int8 relative to f32. In step-synchronous training
+    /// their speeds add up, whereas the slowest member determines the length of a round.
+    pub(super) fn int8_speedup(&self, is_step: bool) -> f64 {
+        let together = |speedup: fn(&Candidate) -> f64| {
+            let speeds = self.members.iter().map(|of| of.gain * of.speed as f64 * speedup(of));
+            if is_step { speeds.sum() } else { speeds.fold(f64::INFINITY, f64::min) }
+        };
+        together(|member| member.precision.int8_speedup) / together(|_| 1.0)
     }
 
     /// Returns the selection that minimises cost times duration, so twice the speed may cost twice
@@ -197,12 +219,13 @@ impl MachineSelection {
     }
 
     /// Returns the same selection under pessimistic assumptions: no machine trains faster than its
-    /// `fgemm` speed, and none is nearby.
+    /// `fgemm` speed, none gains from int8, and none is nearby.
     pub(super) fn worst_case(&self) -> Self {
         let mut selection = self.clone();
         for machine in selection.members.iter_mut().chain(&mut selection.non_members) {
             (machine.gain, machine.is_nearby) =
                 (if machine.is_gpu { machine.gain } else { 1.0 }, false);
+            machine.precision.factor = machine.precision.factor_without_gain;
         }
         selection
     }
@@ -220,6 +243,7 @@ mod tests {
             price,
             speed,
             gain: 1.0,
+            precision: PrecisionSpeed::default(),
             is_gpu: false,
             is_nearby: false,
             round_trip_s: 0.0,

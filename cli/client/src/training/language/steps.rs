@@ -258,11 +258,14 @@ impl<'a> StepPlanner<'a> {
 
         // Members check each other in about the proportions in which they train.
         let paid_steps = if verifier.is_some() { steps } else { steps + checks };
-        let rents = members.iter().zip(&step.computing_s).map(|(m, s)| m.rent(paid_steps * s));
+        // The ledger bills tokens, so a machine that is slow in int8 is not paid for the longer time.
+        let rent =
+            |machine: &Candidate, s: f64| machine.rent(s * machine.precision.factor.min(1.0));
+        let rents = members.iter().zip(&step.computing_s).map(|(m, s)| rent(m, paid_steps * s));
         Estimate {
             seconds: START_S + starting_s + working_s.max(steps * step.seconds) + ending_s,
             price_seconds: rents
-                .chain(verifier.map(|verifier| verifier.rent(checks * check_s)))
+                .chain(verifier.map(|verifier| rent(verifier, checks * check_s)))
                 .fold(0, u128::saturating_add),
         }
     }

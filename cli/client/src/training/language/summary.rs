@@ -97,20 +97,24 @@ pub(super) fn objective_lines(objective: Objective, options: &LanguageOptions) -
     }
 }
 
-/// Describes the options of the computation, and names the faster one unless the user has chosen.
+/// Describes the options of the computation, and mentions int8 unless the user has chosen a precision.
 pub(super) fn option_lines(language: &LanguageSpec, options: &LanguageOptions) -> Vec<String> {
     let precision = match (language.options.precision, options.precision) {
-        (Precision::Int8, _) => Some("int8 for the products with the base model's weights"),
-        (Precision::F32, None) if language.lora.is_some() => {
-            Some("f32; --precision int8 trains up to twice as fast, with nearly the same loss")
+        (Precision::Int8, _) => {
+            Some(line("Precision", "int8 for the products with the base model's weights"))
         }
+        (Precision::F32, None) if language.lora.is_some() => Some(int8_hint_line()),
         (Precision::F32, _) => None,
     };
-    let precision = precision.map(|text| line("Precision", text));
     precision
         .into_iter()
         .chain(language.options.recompute.then(|| recomputation_line(false)))
         .collect()
+}
+
+/// Mentions int8 without knowing the machines. A plan replaces this line with their gain.
+pub(super) fn int8_hint_line() -> String {
+    line("Precision", "f32; --precision int8 is faster on many machines, with nearly the same loss")
 }
 
 pub(super) fn recomputation_line(is_chosen_for_user: bool) -> String {

@@ -5,20 +5,14 @@
 //! convert all other work into that unit. They were fitted to the CPU time per step of eight
 //! configurations with 20 thousand to 135 million parameters, which they predict within 10%.
 
-use matrixai_kernels::{
-    Compute as _, KernelDispatcher, Unthrottled,
-    exact::{
-        Factor, InstructionSet, Matrix, MatrixMut, Product, ProjectionScratch, StoredMatrix,
-        ThreadPool, WeightFormat,
-    },
-};
+use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_language::{
     tokens::{Example, TokenDataset},
     transformer::Transformer,
 };
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
-    language::{LanguageSpec, OPS_PER_FUEL, Precision},
+    language::{LanguageSpec, OPS_PER_FUEL},
     reading::stride,
 };
 use matrixai_texts::scratch::{self, ModelSizeOptions};
@@ -64,10 +58,6 @@ const TIMED_WIDTH: u32 = 256;
 const TIMED_TOKENS: u32 = 64;
 const TIMED_BATCH: u32 = 4;
 const TIMED_UNIT: [u32; 8] = [512, 512, 512, 4, 0, 0, 0, 0];
-/// The numbers of tokens, terms and outputs of the product that is timed in both precisions.
-const TIMED_PRODUCT: [usize; 3] = [128, 1_024, 1_024];
-/// A measured ratio of the speeds in int8 and in f32 that lies outside these bounds is discarded.
-const INT8_BOUNDS: (f64, f64) = (0.5, 5.0);
 /// The number of runs of each benchmark, of which the fastest counts. The first run allocates
 /// buffers, and other load can slow down several runs in a row.
 const TIMINGS: usize = 8;
@@ -203,40 +193,6 @@ pub(super) fn measure_gain() -> Option<f64> {
     Some(training / fgemm).filter(|gain| (GAIN_BOUNDS.0..=GAIN_BOUNDS.1).contains(gain))
 }
 
-/// Measures how many times as fast as in f32 the local CPU multiplies with frozen weights in int8,
-/// in about 0.1 s. The ratio depends on the CPU's integer instructions, mainly on VNNI.
-pub(super) fn measure_int8_speed_up() -> Option<f64> {
-    let [tokens, terms, outputs] = TIMED_PRODUCT;
-    // These two bytes are the number 1 in bf16.
-    let (weights, x) = ([0x80, 0x3f].repeat(terms * outputs), vec![1.0; tokens * terms]);
-    let weights = Factor::StoredTransposed(StoredMatrix::new(WeightFormat::Bf16, &weights, terms));
-    let (x, scratch) = (Matrix::new(&x, terms), &mut ProjectionScratch::default());
-    let [(mut f32_pool, mut f32_out), (mut int8_pool, mut int8_out)] = [(); 2]
-        .map(|()| (ThreadPool::new(InstructionSet::fastest(), 1), vec![0.0; tokens * outputs]));
-    let (f32_s, int8_s) = shortest_times(
-        || {
-            let out = MatrixMut::new(&mut f32_out, outputs);
-            f32_pool.scope(&mut Unthrottled).multiply(Product::new(x, weights), out).ok()
-        },
-        || {
-            let out = MatrixMut::new(&mut int8_out, outputs);
-            int8_pool.scope(&mut Unthrottled).multiply_int8(x, &[weights], out, scratch).ok()
-        },
-    )?;
-    Some(f32_s / int8_s).filter(|ratio| (INT8_BOUNDS.0..=INT8_BOUNDS.1).contains(ratio))
-}
-
-/// Returns the time of a training in int8 relative to its [`TrainingCost`], on a CPU whose products
-/// are `speed_up` times as fast in int8 as in f32. The cost assumes [`Precision::speed_up`].
-pub(super) fn int8_correction(language: &LanguageSpec, speed_up: f64) -> f64 {
-    let mut in_f32 = language.clone();
-    in_f32.options.precision = Precision::F32;
-    let [assumed, in_f32] = [language, &in_f32].map(|of| TrainingCost::of(of, 1.0).example);
-    // The two costs differ only in the products with frozen weights.
-    let products = (in_f32 - assumed) / (1.0 - 1.0 / Precision::Int8.speed_up() as f64);
-    (in_f32 - products + products / speed_up) / assumed
-}
-
 /// Returns the shortest CPU time of each of two benchmarks, in seconds. They alternate, so that a
 /// burst of other load cannot slow down only one of them.
 fn shortest_times<A, B>(
@@ -286,21 +242,6 @@ pub(super) mod tests {
                 lora,
             )
         }
-    }
-
-    #[test]
-    fn the_speed_of_int8_corrects_only_the_products_with_frozen_weights() {
-        let in_f32 = llama([30, 576, 9, 3, 1536, 49_152], true, 160);
-        let mut in_int8 = in_f32.clone();
-        in_int8.options.precision = Precision::Int8;
-        let cost = |language| TrainingCost::of(language, 1.0).example;
-        let corrected = |speed_up| cost(&in_int8) * int8_correction(&in_int8, speed_up);
-        assert!((corrected(2.0) / cost(&in_int8) - 1.0).abs() < 1e-9);
-        assert!((corrected(1.0) / cost(&in_f32) - 1.0).abs() < 1e-9);
-        // Each of the 160 tokens takes 4 operations for each of the 134.5 million weights.
-        let saved = (corrected(2.0) - corrected(4.0)) / (160.0 * 4.0 * 134.5e6);
-        assert!((saved - 0.25).abs() < 1e-3, "{saved}");
-        assert!((int8_correction(&in_f32, 1.0) - 1.0).abs() < 1e-9);
     }
 
     /// The milliseconds are CPU times of `train --here --threads 1` on one Zen 3 core, whose large

@@ -83,6 +83,9 @@ attributes! {
         /// The reliability of all work sold through the machine's pool; undefined without a pool or
         /// a record.
         PoolReliability = "pool.reliability",
+        /// The speed of a training's products in int8 relative to f32, as the worker claims to have
+        /// measured it; undefined for older workers.
+        Int8Speedup = "int8_speedup",
     }
 }
 

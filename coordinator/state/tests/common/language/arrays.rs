@@ -300,6 +300,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         delegated_keys: true,
         buyer_rewards: args.get("buyer_rewards") == Some("yes"),
         extended_models: args.get("extended_models") == Some("yes"),
+        int8_speed_percent: args.number("int8_percent", 0) as u32,
         decoder_features: args.get("decoder_features") == Some("yes"),
         streams: args.get("streams").is_some(),
         models_on_gpu: args.get("device") == Some("cuda"),

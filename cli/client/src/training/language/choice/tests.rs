@@ -39,6 +39,7 @@ fn market(cores: &[f64], is_nearby: bool) -> Vec<Candidate> {
         price: (1.2e6 * cores) as u128,
         speed: (45e9 * cores) as u64,
         gain: 1.9,
+        precision: Default::default(),
         is_nearby,
         round_trip_s: if is_nearby { 0.001 } else { 0.04 },
     };
