@@ -9,6 +9,7 @@ use crate::{
     error::{Result, TextError},
     json::Json,
     output_format::OutputFormat,
+    reasoning::REASONING_OPEN,
     records::{ASSISTANT, Chat, ChatMessage, USER},
     template::ChatTemplate,
     tool_calls::overlap,
@@ -202,8 +203,9 @@ impl Answer<'_> {
         let (prompt, (before, suffix)) = (self.prompt()?, self.frame()?);
         let mut content = self.chat.messages[self.position].content.as_str();
         // The prompt of a reasoning model ends with `<think>`, which the answer in the data begins
-        // with, too.
-        let opening = &prompt[common_prefix(&prompt, &before)..];
+        // with, too. Qwen3-Thinking's template also writes that tag before a finished answer.
+        let before_tag = prompt.trim_end().strip_suffix(REASONING_OPEN).unwrap_or(&prompt);
+        let opening = &prompt[common_prefix(before_tag, &before)..];
         if let Some(rest) =
             content.trim_start().strip_prefix(opening.trim()).filter(|_| !opening.trim().is_empty())
         {

@@ -55,6 +55,25 @@ fn an_answer_of_weight_zero_is_context_only() {
 }
 
 #[test]
+fn the_opening_tag_is_not_repeated_where_both_the_prompt_and_the_answer_have_it() {
+    // Like Qwen3-Thinking's template, this one lays out the last answer's reasoning itself.
+    let thinking = FRAMED
+        .replace(
+            "{{ m.content }}",
+            "{% if m.role == 'assistant' %}{% set parts = m.content.split('</think>') %}<think>\n\
+             {{ parts[0].split('<think>')[-1].strip() if parts | length > 1 }}{{ '\\n' }}</think>\
+             {{ parts[-1].strip() }}{% else %}{{ m.content }}{% endif %}",
+        )
+        .replace("<assistant>", "<assistant><think>\n");
+    for answer in ["<think>\nR\n</think>\n\nA", "R\n</think>\n\nA"] {
+        assert_eq!(
+            marked(&thinking, &json!({ "messages": [["Q", answer]] }).to_string()).unwrap(),
+            "<user>Q$\n<assistant><think>\n«R\n</think>\n\nA$»"
+        );
+    }
+}
+
+#[test]
 fn reasoning_is_trained_as_written_where_the_template_removes_it() {
     let cutting = FRAMED
         .replace("m.content", "m.content.split('</think>')[-1]")
