@@ -281,6 +281,12 @@ fn an_adapter_that_is_trained_in_stages_has_the_same_bits() {
     buyer(&cluster, &format!("{tuned} tuned-here --here")).unwrap();
     buyer(&cluster, &format!("{tuned} tuned --stages 2")).unwrap();
     assert_eq!(choices(&cluster, "tuned"), choices(&cluster, "tuned-here"));
+    // The adapter names its base model, so a further training needs no --model.
+    let further = "train --adapter staged --data counting.jsonl --steps 2 --batch 2 --seed 5";
+    let here =
+        buyer(&cluster, &format!("{further} --sync step --here --out further-here")).unwrap();
+    let staged = buyer(&cluster, &format!("{further} --stages 2 --out further")).unwrap();
+    assert_eq!(staged["root"], here["root"], "{staged}");
     cluster.assert_conserved();
 }
 

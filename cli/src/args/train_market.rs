@@ -102,3 +102,21 @@ impl MarketOptions {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::args::Cli;
+    use clap::{Parser as _, error::ErrorKind};
+
+    #[test]
+    fn stages_need_a_model_or_an_adapter_that_names_it() {
+        let refusal = |options: &str| {
+            let line = format!("matrixai train --data chats.jsonl --stages 2 {options}");
+            Cli::try_parse_from(line.split_whitespace()).err().map(|error| error.kind())
+        };
+        for options in ["--adapter earlier", "--model base", "--model base --adapter earlier"] {
+            assert_eq!(refusal(options), None, "{options}");
+        }
+        assert_eq!(refusal(""), Some(ErrorKind::MissingRequiredArgument));
+    }
+}

@@ -99,7 +99,7 @@ pub(super) async fn run(
             ""
         })),
         Some(_) => Ok(()),
-        None if options.model.is_none() => Err(Error::usage(format!(
+        None if !options.has_base_model() => Err(Error::usage(format!(
             "{subject} trains only LoRA adapters, which need a --model: --here can train a new model"
         ))),
         None => Err(Error::usage(format!(
@@ -313,7 +313,9 @@ fn pin(
     language: &LanguageSpec,
     reader: &InputReader,
 ) -> Result<(InferenceSource, PinnedBundle)> {
-    let name = listing.or(options.model.as_deref()).unwrap_or_default();
+    // An adapter's directory names its base model.
+    let adapter = options.adapter.as_deref().map(Path::to_string_lossy);
+    let name = listing.or(options.model.as_deref()).or(adapter.as_deref()).unwrap_or_default();
     let source =
         InferenceSource::open(name, options.revision.as_deref(), reader)?.without_adapter();
     let mut pinned = PinnedBundle::for_training(source.describe_training(language), prepared)?;
