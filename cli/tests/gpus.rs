@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod numbering;
+mod variants;
 
 use crate::{
     cheating::status,
@@ -39,7 +40,13 @@ fn is_gpu_machine(cluster: &Cluster, machine: &str) -> bool {
 /// Gives the first worker a GPU, and returns its driver and the machine. The worker was measured on
 /// its CPU, since a mock would take minutes for that, and would then be given no work.
 fn add_gpu(cluster: &mut Cluster) -> (MockDriver, String) {
+    add_gpu_with_fault(cluster, "")
+}
+
+/// Works like [`add_gpu`] for a GPU that has a fault from the start, and still passes its self-test.
+fn add_gpu_with_fault(cluster: &mut Cluster, fault: &str) -> (MockDriver, String) {
     let driver = mock_driver(cluster);
+    driver.inject(fault).unwrap();
     cluster.workers[0].restart_with(MOCK_DRIVER_ENV, &driver.library());
     assert_eq!(cluster.workers[0].text("device"), "cuda:0");
     let machine = cluster.workers[0].text("machine");

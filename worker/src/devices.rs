@@ -8,7 +8,8 @@ use crate::{
     hardware::{self, VisibleGpus},
 };
 use matrixai_devices::{
-    ComputeDevice, DeviceChoice, ExactGpu, SelectionError, measure_int8_speedup, visible_gpus,
+    ComputeDevice, DeviceChoice, ExactGpu, SelectionError, VariantChoice, measure_int8_speedup,
+    visible_gpus,
 };
 use matrixai_kernels::gpu::{ComputeMode, GpuDescription, Gpus};
 use matrixai_protocol::language::Int8Speedup;
@@ -100,6 +101,7 @@ impl Devices {
         }
         if let Some(gpu) = self.models.gpu() {
             tracing::info!(device = %self.models, name = gpu.name(), "language models run on a GPU");
+            gpu.variants().iter().for_each(log_variant);
             drilling = drilling.with_models_on(gpu.ordinal());
         }
         drilling.limited(config.gpu_limit)
@@ -161,11 +163,23 @@ impl Devices {
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => return,
+                () = devices.log_fallbacks() => {}
                 () = devices.until_withdrawn() => sender.send_replace(()),
             }
             sender.closed().await;
         });
         receiver
+    }
+
+    /// Logs each tuned kernel that the GPU gives up. This never returns.
+    async fn log_fallbacks(&self) {
+        let Some(gpu) = self.models.gpu() else { return std::future::pending().await };
+        let mut known = gpu.variants();
+        loop {
+            let now = gpu.variants_changed(&known).await;
+            now.iter().filter(|choice| !known.contains(choice)).for_each(log_variant);
+            known = now;
+        }
     }
 
     async fn until_withdrawn(&self) {
@@ -181,6 +195,17 @@ impl Devices {
         tracing::error!(device = %self.models, %error, "the GPU is withdrawn until the worker \
             restarts; language models now run on the CPU");
         self.drilling.withdraw(gpu.ordinal());
+    }
+}
+
+fn log_variant(choice: &VariantChoice) {
+    let (kernel, reason) = (choice.kernel.name(), &choice.reason);
+    if choice.is_fallback() {
+        tracing::warn!(kernel, %reason, "the GPU falls back to a slower baseline kernel until the \
+            worker restarts; please report this with `matrixai drill selftest --gpu`");
+    } else {
+        let (variant, speedup) = (choice.variant().name(), choice.speedup());
+        tracing::info!(kernel, variant, speedup, %reason, "the GPU has chosen a kernel");
     }
 }
 

@@ -79,8 +79,9 @@ pub(crate) enum DrillCommand {
     /// Run known-answer tests on every kernel implementation that this machine supports. Needs no
     /// cluster.
     Selftest {
-        /// Test the GPUs: also compare results at larger sizes, measure speeds, and write a report
-        /// to share with people who lack such a GPU.
+        /// Test the GPUs: also compare results at larger sizes, measure speeds, including those of both
+        /// variants of the language models' kernels, and write a report to share with people who lack
+        /// such a GPU.
         #[arg(long)]
         gpu: bool,
         /// Test the mock GPU driver instead of real GPUs; needs a C++ compiler.

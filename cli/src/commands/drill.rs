@@ -3,6 +3,7 @@
 
 mod calibration;
 mod gpu;
+mod gpu_models;
 mod local;
 pub(crate) mod program;
 

@@ -47,6 +47,9 @@ pub(crate) fn on_device<T>(
     match load(device) {
         Ok(loaded) => {
             output::note(&format!("computing on {device} ({})", gpu.name()));
+            for fallback in gpu.variants().iter().filter(|choice| choice.is_fallback()) {
+                output::note(&fallback.to_string());
+            }
             Ok(loaded)
         }
         Err(error) if choice == DeviceChoice::Auto => load(&ComputeDevice::Cpu).inspect(|_| {

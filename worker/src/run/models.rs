@@ -172,6 +172,7 @@ async fn load(
     };
     let files = files::fetch(readers, &model, &layers).await?;
     let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
+    let gpu = device.gpu().cloned();
     let loaded = blocking(move || {
         if checkpoint.is_some() && trained_hash(&files, extends_listing) != checkpoint {
             return Err(ModelError::Invalid(
@@ -184,7 +185,7 @@ async fn load(
             .map(|processor| (processor, checked))
     });
     let (processor, checked) = loaded.await.map_err(failure)?;
-    Ok(ModelRunner::start(processor, checked, job.env.compute.clone()))
+    Ok(ModelRunner::start((processor, gpu), checked, job.env.compute.clone()))
 }
 
 /// Checks that a buyer's bundle has the listed model, and declares no unpaid tokens. Returns whether

@@ -1,16 +1,18 @@
 //! Runs the drilling kernels and language models on this machine's GPUs: digests, speeds, and a
 //! report to share with people who lack such a GPU.
 
-use super::local::{SEED_BYTES, median, rate, row, show_digest};
+use super::{
+    gpu_models::ModelReport,
+    local::{SEED_BYTES, median, rate, row, show_digest},
+};
 use crate::{
     args::Device,
     output::{self, Format},
 };
 use matrixai_client::{Error, Result};
-use matrixai_devices::{DeviceError, ExactGpu, trials::Trial};
+use matrixai_devices::allows_tuned_kernels;
 use matrixai_kernels::{
     Compute as _, Reference, Unthrottled,
-    exact::WeightFormat,
     gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
@@ -177,7 +179,17 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
              later",
         ));
     }
-    let devices = gpus.all().iter().map(|gpu| examine(gpu, mock)).collect::<Result<Vec<_>>>()?;
+    let allows_tuned = allows_tuned_kernels().map_err(failed)?;
+    let (mut devices, mut summaries) = (Vec::new(), String::new());
+    for gpu in gpus.all() {
+        // A tuned kernel could break the context, so the drilling kernels are examined first.
+        let mut device = examine(gpu, mock)?;
+        let models = ModelReport::examine(gpu.ordinal(), mock, allows_tuned);
+        summaries += &models.summary(gpu.name());
+        (device["variants"], device["model_speeds"]) = (models.variants(), models.speeds());
+        device["models"] = models.tests.into();
+        devices.push(device);
+    }
     let value = json!({
         "report": "matrixai-gpu-1", "version": env!("CARGO_PKG_VERSION"), "mock": mock, "devices": devices,
     });
@@ -196,7 +208,7 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
         } else {
             "Please send it to the developers."
         };
-        format!("{table}\nThe report is in {}. {what}", report.display())
+        format!("{table}\n{summaries}The report is in {}. {what}", report.display())
     });
     let wrong = |device: &Value| {
         let parts = ["agreement", "models"].into_iter().filter_map(|part| device[part].as_array());
@@ -239,25 +251,7 @@ fn examine(gpu: &Gpu, mock: bool) -> Result<Value> {
         "name": gpu.name(), "capability": format!("{major}.{minor}"), "multiprocessors": multiprocessors,
         "memory_bytes": gpu.memory_bytes(), "memory_bytes_per_s": gpu.memory_bytes_per_s(),
         "known_answers": known.collect::<Vec<_>>(), "agreement": agreement, "speeds": speeds,
-        "models": examine_models(gpu.ordinal()),
     }))
-}
-
-/// Tests the kernels of language models, and compares whole trainings and generations with the CPU's.
-fn examine_models(ordinal: u32) -> Vec<Value> {
-    let row = |test: &str, result: std::result::Result<(), DeviceError>| json!({ "test": test, "agrees": result.is_ok(), "error": result.err().map(|error| error.to_string()) });
-    let opened = ExactGpu::open(ordinal, 1.0);
-    let name = format!("known answers of {} kernels", ExactGpu::kernels().count());
-    let mut rows = vec![row(&name, opened.clone().map(drop))];
-    if let Ok(gpu) = opened {
-        let mut long =
-            Trial { name: "long sequences".to_owned(), lengths: vec![263, 65], ..Trial::llama() };
-        long.decoder.positions = 300;
-        let stored = [WeightFormat::Bf16, WeightFormat::Q8_0].map(Trial::stored);
-        let trials = Trial::self_test().into_iter().chain(stored).chain([long]);
-        rows.extend(trials.map(|trial| row(&trial.name, trial.compare(&gpu))));
-    }
-    rows
 }
 
 fn table_rows(gpu: &Gpu, device: &Value) -> Vec<Vec<String>> {

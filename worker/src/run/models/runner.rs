@@ -9,7 +9,7 @@ use crate::{
 };
 use futures::future::OptionFuture;
 use matrixai_answers::{Completed, Processor, Progress};
-use matrixai_devices::DeviceError;
+use matrixai_devices::{DeviceError, ExactGpu, PerKernel, VariantChoice};
 use matrixai_proto::v1;
 use std::{
     collections::BTreeMap,
@@ -35,6 +35,8 @@ pub(in crate::run) struct ModelRunner {
     capacity: u64,
     sessions: u64,
     failure: Arc<OnceLock<DeviceError>>,
+    /// The model's GPU, and its variants when the model was loaded.
+    gpu: Option<(PerKernel<VariantChoice>, ExactGpu)>,
     files: Arc<CheckedFiles>,
     turn: Arc<Mutex<()>>,
 }
@@ -83,7 +85,11 @@ struct Driven {
 }
 
 impl ModelRunner {
-    pub(super) fn start(processor: Processor, files: Arc<CheckedFiles>, compute: Compute) -> Self {
+    pub(super) fn start(
+        (processor, gpu): (Processor, Option<ExactGpu>),
+        files: Arc<CheckedFiles>,
+        compute: Compute,
+    ) -> Self {
         let ((sender, inbox), capacity) = (mpsc::channel(INBOX_MAX), processor.capacity());
         let failure = Arc::default();
         let driven = Driven {
@@ -95,12 +101,15 @@ impl ModelRunner {
             failure: Arc::clone(&failure),
         };
         tokio::spawn(drive(driven, compute));
-        Self { inbox: sender, capacity, sessions: 0, failure, files, turn: Arc::default() }
+        let gpu = gpu.map(|gpu| (gpu.variants(), gpu));
+        Self { inbox: sender, capacity, sessions: 0, failure, gpu, files, turn: Arc::default() }
     }
 
     /// Whether the model's GPU has failed or its files are damaged, so that it must be loaded again.
     pub(super) fn has_stopped(&self) -> bool {
-        self.failure.get().is_some() || self.files.are_damaged()
+        // An idle model would notice a faulty tuned kernel only by failing its next task.
+        let has_fallen_back = self.gpu.as_ref().is_some_and(|(then, gpu)| gpu.variants() != *then);
+        self.failure.get().is_some() || has_fallen_back || self.files.are_damaged()
     }
 
     /// Returns a new session, and a future that completes when the session has been dropped.
