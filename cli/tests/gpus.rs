@@ -2,6 +2,7 @@
 //! fails costs its owner nothing. The GPU is a mock, which runs the kernels' own source on the CPU.
 #![allow(clippy::unwrap_used)]
 
+mod experts;
 mod numbering;
 mod variants;
 

@@ -2,7 +2,7 @@
 //! cost.
 
 use futures::future::LocalBoxFuture;
-use matrixai_answers::PinnedModel;
+use matrixai_answers::{GpuSupport, PinnedModel};
 use matrixai_client::encryption::{ModelEncryption, TrustOptions};
 use matrixai_client::{
     Client, Error, Result, Signer, ask,
@@ -60,6 +60,9 @@ impl fmt::Debug for Buyer {
     }
 }
 
+/// The query that excludes the GPU machines whose workers lack the feature `extended_models`.
+const CPU_OR_EXTENDED_QUERY: &str = r#"device == "cpu" || extended_models == "yes""#;
+
 /// The buyer's conditions for machines.
 #[derive(Debug, Clone, Default)]
 pub struct MarketTerms {
@@ -81,8 +84,11 @@ pub struct MarketTerms {
     pub listing: Option<CatalogListing>,
     /// The conditions on the workers of all machines, including the verifiers.
     pub worker_conditions: Vec<&'static str>,
-    /// Whether machines with a GPU would compute the model on their CPUs.
-    pub is_cpu_only: bool,
+    /// The machines with a GPU that would use it for the job.
+    pub gpu_support: GpuSupport,
+    /// Whether the cluster is known to evaluate the attribute `extended_models`, which
+    /// [`Self::check_rules`] finds out.
+    pub knows_extended_models: bool,
     /// The owners for whose machines the jobs are encrypted.
     pub trust: TrustOptions,
     /// Those owners' verified form and the jobs' key, which [`Self::admit_trust`] sets.
@@ -127,13 +133,14 @@ impl MarketTerms {
         }
     }
 
-    /// Returns the condition that keeps the buyer from paying for a GPU that cannot compute the model, or an
+    /// Returns the condition that keeps the buyer from paying for a GPU that would not be used, or an
     /// empty text. The buyer's own machines cost nothing, and a listing may have no other hosts.
     pub(crate) const fn device_condition(&self) -> &'static str {
-        if self.is_cpu_only && !self.uses_own_machines && self.listing.is_none() {
-            CPU_QUERY
-        } else {
-            ""
+        match self.gpu_support {
+            _ if self.uses_own_machines || self.listing.is_some() => "",
+            GpuSupport::All => "",
+            GpuSupport::WithExtendedModels if self.knows_extended_models => CPU_OR_EXTENDED_QUERY,
+            GpuSupport::WithExtendedModels | GpuSupport::None => CPU_QUERY,
         }
     }
 
@@ -314,6 +321,15 @@ impl Candidate {
         }
     }
 
+    /// Returns whether the machine is measured as a GPU, but would compute on its CPU.
+    pub(crate) const fn has_unused_gpu(&self, support: GpuSupport) -> bool {
+        match support {
+            GpuSupport::All => false,
+            GpuSupport::WithExtendedModels => self.is_gpu && !self.has_extended_models,
+            GpuSupport::None => self.is_gpu,
+        }
+    }
+
     /// Returns the machine's price in minor units per hour.
     pub(crate) fn price(&self) -> u128 {
         self.offer.as_ref().map_or(0, |offer| units(&offer.price_per_hour))
@@ -338,7 +354,7 @@ impl Buyer {
             false => self.offered(&[query, terms.device_condition()], ram_bytes).await?,
         };
         // The CPU of such a machine has not been benchmarked.
-        for machine in all.iter_mut().filter(|of| of.is_gpu && terms.is_cpu_only) {
+        for machine in all.iter_mut().filter(|of| of.has_unused_gpu(terms.gpu_support)) {
             machine.speed = machine.speed.min(SPEED_DEFAULT);
         }
         Ok(all)

@@ -3,14 +3,14 @@
 //! exclude the workers that are too old for a request or a model.
 
 use crate::{batch::Batch, journal::replace, market::MarketTerms, plan::Plan};
-use matrixai_answers::{ModelShape, convert::needs_current_worker};
+use matrixai_answers::{GpuSupport, ModelShape, convert::needs_current_worker};
 use matrixai_client::{
     Client, Error, Result,
     inference::{InferenceSource, check_extended_models},
     market::VerifierQuery,
     text,
 };
-use matrixai_protocol::spec::EXTENDED_MODELS_QUERY;
+use matrixai_protocol::spec::{EXTENDED_MODELS_QUERY, EXTENDED_MODELS_RULES_VERSION};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -76,23 +76,34 @@ impl MarketTerms {
         }
     }
 
-    /// Admits only the workers that know an architecture, and rents no GPU that cannot compute it.
+    /// Admits only the workers that know an architecture, and rents no GPU that would not compute it.
     pub fn admit_shape(&mut self, shape: &ModelShape) {
-        self.is_cpu_only = !shape.runs_on_gpu();
+        self.gpu_support = shape.gpu_support();
         if shape.is_extended() {
             self.require(EXTENDED_MODELS_QUERY);
         }
     }
 
-    /// Checks that the cluster can evaluate the conditions that these terms place on workers.
+    /// Works like [`Self::admit_shape`] for a training.
+    pub fn admit_training(&mut self, shape: &ModelShape) {
+        self.admit_shape(shape);
+        if matches!(shape, ModelShape::Decoder(decoder) if !decoder.trains_on_gpu()) {
+            self.gpu_support = GpuSupport::None;
+        }
+    }
+
+    /// Checks that the cluster can evaluate the conditions that these terms place on workers. Until this
+    /// has succeeded, the terms admit no GPU machine for a model that older workers compute on their CPUs.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable, or if its rules are too old for the model.
-    pub async fn check_rules(&self, client: &Client) -> Result<()> {
-        if !self.needs_extended_models() {
+    pub async fn check_rules(&mut self, client: &Client) -> Result<()> {
+        if !self.needs_extended_models() && self.gpu_support != GpuSupport::WithExtendedModels {
             return Ok(());
         }
-        check_extended_models(client.policy().await?.rules_version)
+        let rules_version = client.policy().await?.rules_version;
+        self.knows_extended_models = rules_version >= EXTENDED_MODELS_RULES_VERSION;
+        if self.needs_extended_models() { check_extended_models(rules_version) } else { Ok(()) }
     }
 
     pub(crate) fn needs_extended_models(&self) -> bool {
@@ -143,6 +154,9 @@ impl MarketTerms {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::market::Candidate;
+    use matrixai_model::samples::{dense_decoders, mixtures};
+    use matrixai_protocol::language::Experts;
 
     #[test]
     fn a_further_condition_on_workers_does_not_replace_an_earlier_one() {
@@ -156,10 +170,41 @@ mod tests {
 
     #[test]
     fn gpus_that_cannot_compute_a_model_are_excluded_only_while_machines_are_rented() {
-        let mut terms = MarketTerms { is_cpu_only: true, ..MarketTerms::default() };
+        let mut terms = MarketTerms { gpu_support: GpuSupport::None, ..MarketTerms::default() };
         assert_eq!(terms.machine_condition(), r#"device == "cpu""#);
         terms.fall_back(matrixai_client::market::RentalObstacle::Offers);
         assert_eq!(terms.machine_condition(), "");
+    }
+
+    #[test]
+    fn gpus_are_rented_for_a_mixture_only_with_workers_that_use_them() {
+        let (_, mut decoder) = dense_decoders().swap_remove(0);
+        decoder.features.extensions = Default::default();
+        decoder.features.experts = Some(Experts { count: 4, active: 2, normalises: true });
+        let mut terms = MarketTerms::default();
+        terms.admit_shape(&ModelShape::Decoder(decoder));
+        assert_eq!(terms.machine_condition(), r#"device == "cpu""#);
+        terms.knows_extended_models = true;
+        assert_eq!(terms.machine_condition(), r#"device == "cpu" || extended_models == "yes""#);
+        let is_unused = |(is_gpu, has_extended_models)| {
+            let machine = Candidate { is_gpu, has_extended_models, ..Candidate::default() };
+            machine.has_unused_gpu(terms.gpu_support)
+        };
+        assert_eq!(
+            [(true, false), (true, true), (false, false)].map(is_unused),
+            [true, false, false]
+        );
+    }
+
+    #[test]
+    fn gpus_are_rented_to_run_extended_layers_but_not_to_train_them() {
+        let mut terms = MarketTerms::default();
+        for (name, decoder) in [dense_decoders(), mixtures()].concat() {
+            terms.admit_shape(&ModelShape::Decoder(decoder));
+            assert_eq!(terms.machine_condition(), EXTENDED_MODELS_QUERY, "{name}");
+        }
+        terms.admit_training(&ModelShape::Decoder(dense_decoders().swap_remove(1).1));
+        assert_eq!(terms.machine_condition(), r#"(extended_models == "yes") && (device == "cpu")"#);
     }
 
     #[test]

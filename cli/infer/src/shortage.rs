@@ -1,7 +1,7 @@
 //! Explains why a plan finds too few machines, and which of them the buyer's own jobs hold.
 
 use crate::market::{Buyer, Candidate, MarketTerms};
-use matrixai_answers::PinnedModel;
+use matrixai_answers::{GpuSupport, PinnedModel};
 use matrixai_client::{
     Error, Result,
     format::{self, count},
@@ -87,10 +87,11 @@ async fn unable_machines(buyer: &Buyer, terms: &MarketTerms) -> Result<String> {
     }
     let hosts = terms.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
     let query = Some(all_of(&[hosts, terms.verifiers.placement().unwrap_or_default()]));
-    let all =
-        buyer.candidates(&MarketTerms { query, is_cpu_only: false, ..terms.clone() }, 0).await?;
+    let unrestricted = MarketTerms { query, gpu_support: GpuSupport::All, ..terms.clone() };
+    let all = buyer.candidates(&unrestricted, 0).await?;
     let is_older = |of: &&Candidate| needs_extended && !of.has_extended_models;
-    let gpus = all.iter().filter(|of| needs_cpu && of.is_gpu && !is_older(of)).count();
+    let has_unused_gpu = |of: &&Candidate| needs_cpu && of.has_unused_gpu(terms.gpu_support);
+    let gpus = all.iter().filter(|of| has_unused_gpu(of) && !is_older(of)).count();
     Ok(of_unable(all.iter().filter(is_older).count(), gpus))
 }
 
@@ -98,7 +99,7 @@ async fn unable_machines(buyer: &Buyer, terms: &MarketTerms) -> Result<String> {
 fn of_unable(older: usize, gpus: usize) -> String {
     let reasons = [
         (older, "an older worker does not support the model's architecture"),
-        (gpus, "GPUs cannot compute the model's architecture"),
+        (gpus, "a GPU machine would compute this job on its CPU"),
     ];
     let sentence = |(number, reason): (usize, &str)| {
         let machines = count(number as u64, "machine");
@@ -173,7 +174,8 @@ mod tests {
         assert_eq!(
             of_unable(2, 1),
             "; 2 machines are left out because an older worker does not support the model's \
-             architecture; 1 machine is left out because GPUs cannot compute the model's architecture"
+             architecture; 1 machine is left out because a GPU machine would compute this job on \
+             its CPU"
         );
     }
 

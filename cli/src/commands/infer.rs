@@ -9,6 +9,7 @@ use crate::{
     language::{market, resources, served::default_name},
 };
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use matrixai_answers::GpuSupport;
 use matrixai_client::{
     Error, Result,
     inference::InferenceSource,
@@ -61,7 +62,8 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     let (verdict, on_market) = if args.here {
         let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
         let free = Some(matrixai_telemetry::memory::free_bytes()).filter(|free| *free > 0);
-        let choice = resources::device_for(source.shape().runs_on_gpu(), args.device);
+        let runs_on_gpu = source.shape().gpu_support() != GpuSupport::None;
+        let choice = resources::device_for(("run", runs_on_gpu), args.device);
         let processor = resources::on_device(choice, |device| {
             load_here(
                 &batch,

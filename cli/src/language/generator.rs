@@ -117,7 +117,6 @@ impl Generator {
             batch_tokens: resources::BATCH_TOKENS,
             reuses_prefixes: true,
         };
-        let device = resources::device_for(decoder.runs_on_gpu(), device);
         let (engine, adapter) = resources::on_device(device, |device| {
             let (model, adapter) = saved.open_model_on(device)?;
             let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits);

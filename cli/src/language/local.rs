@@ -113,7 +113,8 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let training_run =
         prepared.shards().map_or(training_run, |store| training_run.with_shard_source(store));
     let may_recompute = options.recompute.is_none() && !training_run.language.options.recompute;
-    let choice = resources::device_for(training_run.language.decoder.runs_on_gpu(), args.device);
+    let trains_on_gpu = training_run.language.decoder.trains_on_gpu();
+    let choice = resources::device_for(("train", trains_on_gpu), args.device);
     let (mut model, device) = resources::on_device(choice, |device| {
         let load = || prepared.load_model(&training_run.weights_seed(), args.threads);
         match load()?.on_device(device) {

@@ -11,15 +11,18 @@ use std::{fs, path::Path};
 /// The maximum number of tokens in one forward pass. Activation memory grows with this number.
 pub(super) const BATCH_TOKENS: usize = 256;
 
-/// Returns the user's choice of a device, or the CPU for a model that does not run on GPUs. A user who has
-/// asked for a GPU is then told why it is not used.
-pub(crate) fn device_for(runs_on_gpu: bool, choice: Option<DeviceChoice>) -> Option<DeviceChoice> {
-    if runs_on_gpu {
+/// Returns the user's choice of a device, or the CPU if GPUs do not support what the verb says for this model.
+/// A user who has asked for a GPU is then told why it is not used.
+pub(crate) fn device_for(
+    (verb, is_supported): (&str, bool),
+    choice: Option<DeviceChoice>,
+) -> Option<DeviceChoice> {
+    if is_supported {
         return choice;
     }
     if let Some(DeviceChoice::Cuda(ordinal)) = choice {
         output::note(&format!(
-            "computing on the CPU instead of cuda:{ordinal}, because GPUs cannot compute this \
+            "computing on the CPU instead of cuda:{ordinal}, because GPUs cannot {verb} this \
              model's architecture"
         ));
     }

@@ -193,8 +193,7 @@ fn load_decoder(args: &ModelOptions, reader: &InputReader) -> Result<(ServedMode
         reuses_prefixes: true,
     };
 
-    let choice = resources::device_for(saved.decoder().runs_on_gpu(), device_of(args)?);
-    let (engine, default_adapter, adapters) = resources::on_device(choice, |device| {
+    let (engine, default_adapter, adapters) = resources::on_device(device_of(args)?, |device| {
         let (mut model, default_adapter) = saved.open_model_on(device)?;
         let mut adapters = Vec::new();
         for (name, directory) in &args.adapters {

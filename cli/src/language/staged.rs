@@ -170,7 +170,7 @@ async fn plan(
     let listing = terms.listing.as_ref().map(|listing| listing.reference());
     let (source, pinned) =
         block_in_place(|| pin((prepared, options), listing.as_deref(), run.language, reader))?;
-    terms.admit_shape(source.shape());
+    terms.admit_training(source.shape());
     let pinned = pinned.encrypted(terms.encryption.clone());
     let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
     let passes = PASSES_PER_TOKEN + u64::from(run.language.options.recompute);

@@ -24,7 +24,7 @@ mod tests;
 pub mod text;
 pub mod training;
 
-pub use model::{ModelError, ModelShape, PinnedModel, TEXTS_BYTES_MAX, is_needed_by};
+pub use model::{GpuSupport, ModelError, ModelShape, PinnedModel, TEXTS_BYTES_MAX, is_needed_by};
 pub use processor::{Completed, ModelFiles, Processor, Progress};
 
 /// The version of the rules that a machine applies beside the engine: the grammars and the stop

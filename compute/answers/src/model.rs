@@ -66,6 +66,17 @@ pub enum ModelShape {
     Encoder(EncoderConfig),
 }
 
+/// The machines with a GPU that do some work on it. The others give the same bits on their CPUs, although
+/// they are measured and priced as GPUs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum GpuSupport {
+    #[default]
+    All,
+    /// The machines whose workers have the feature `extended_models`.
+    WithExtendedModels,
+    None,
+}
+
 /// A model whose files are identified by their hashes.
 #[derive(Debug, Clone)]
 pub struct PinnedModel {
@@ -282,12 +293,15 @@ impl ModelShape {
         }
     }
 
-    /// Returns whether a machine with a GPU computes the model there, and not on its CPU.
+    /// Returns the GPU machines that answer with the model on their GPUs, among those that know it.
     #[must_use]
-    pub fn runs_on_gpu(&self) -> bool {
+    pub fn gpu_support(&self) -> GpuSupport {
         match self {
-            Self::Decoder(decoder) => decoder.runs_on_gpu(),
-            Self::Encoder(config) => config.runs_on_gpu(),
+            Self::Decoder(of) if of.features.experts.is_some() && !of.is_extended() => {
+                GpuSupport::WithExtendedModels
+            }
+            Self::Encoder(config) if !config.runs_on_gpu() => GpuSupport::None,
+            Self::Decoder(_) | Self::Encoder(_) => GpuSupport::All,
         }
     }
 }

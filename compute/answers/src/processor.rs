@@ -24,7 +24,7 @@ use matrixai_kernels::{
     gpu::exact::{ComputeDevice, DeviceError},
 };
 use matrixai_language::transformer::stage::Stage;
-use matrixai_model::WeightFile;
+use matrixai_model::{ModelLoadError, WeightFile};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256, verification::AnswerOpening};
 use std::{collections::BTreeMap, mem, ops::Range, sync::Arc};
@@ -155,8 +155,6 @@ impl Processor {
             // The merged model is one file, even if its base has several.
             training.iter_mut().flat_map(|spec| &mut spec.base).for_each(|of| of.files.truncate(1));
         }
-        // The CPU gives the same bits for the layers for which GPUs have no kernels.
-        let device = if model.shape.runs_on_gpu() { device } else { &ComputeDevice::Cpu };
         let (mut adapter, mut capacity) = (None, u64::MAX);
         let range = layers.start as usize..layers.end as usize;
         let computation = match (&model.shape, &training) {
@@ -172,7 +170,12 @@ impl Processor {
                 return Err(ModelError::invalid("an encoder has no stages"));
             }
             (ModelShape::Decoder(decoder), _) => {
-                let mut loaded = Model::load_layers(device, decoder, &files.weights, range)?;
+                let load = |on| Model::load_layers(on, decoder, &files.weights, range.clone());
+                let mut loaded = match load(device) {
+                    // The buyer cannot foresee this from the architecture, and the CPU gives the same bits.
+                    Err(ModelLoadError::MixedExperts(_)) => load(&ComputeDevice::Cpu),
+                    loaded => loaded,
+                }?;
                 if let Some(((lora, _), file)) = model.adapter.as_ref().zip(files.adapter.as_ref())
                 {
                     adapter = Some(loaded.add_adapter(lora, file)?);

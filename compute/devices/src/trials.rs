@@ -13,7 +13,7 @@ use matrixai_language::{
     tokens::Example,
     transformer::{ExamplePlace, Transformer},
 };
-use matrixai_model::{ModelLoadError, WeightFile, gguf};
+use matrixai_model::{ModelLoadError, WeightFile, gguf, plan::Plan, samples};
 use matrixai_protocol::{
     Hash, Sha256,
     language::{
@@ -121,11 +121,21 @@ impl Trial {
         Self { name, decoder, format: Some(format), has_adapter: true, ..Self::llama() }
     }
 
+    /// Returns a trial of one of the decoders in [`samples`], or of another that GPUs run but cannot train.
+    #[must_use]
+    pub fn of_sample((name, decoder): (&str, Decoder)) -> Self {
+        let decoder = Decoder { vocabulary: 37, positions: 64, ..decoder };
+        Self { name: format!("a model with {name}"), decoder, ..Self::llama() }
+    }
+
     /// Returns the trials that a GPU must pass before it is used.
     #[must_use]
     pub fn self_test() -> Vec<Self> {
         let quantised = Self::stored(WeightFormat::Q4_0);
-        vec![Self::gpt2(), Self::gemma(), quantised.clone(), quantised.in_int8()]
+        // This mixture also has Gated DeltaNets and gated attention.
+        let mixture =
+            Self { lengths: vec![3, 1], ..Self::of_sample(samples::mixtures().swap_remove(0)) };
+        vec![Self::gpt2(), Self::gemma(), quantised.clone(), quantised.in_int8(), mixture]
     }
 
     /// Returns this trial with LoRA adapters, in int8.
@@ -135,7 +145,7 @@ impl Trial {
         Self { name: format!("{} in int8", self.name), has_adapter: true, options, ..self }
     }
 
-    /// Runs the training and the generation on a GPU and on the CPU.
+    /// Runs the generation, and the training if GPUs support it, on a GPU and on the CPU.
     ///
     /// # Errors
     /// Fails if the GPU does, or if its results differ.
@@ -143,7 +153,7 @@ impl Trial {
         let (cpu, gpu) = (ComputeDevice::Cpu, ComputeDevice::Gpu(gpu.clone()));
         let differs =
             |what: &str| Err(DeviceError::WrongAnswer(format!("the {what} of {}", self.name)));
-        if self.train(&gpu)? != self.train(&cpu)? {
+        if self.decoder.trains_on_gpu() && self.train(&gpu)? != self.train(&cpu)? {
             return differs("training");
         }
         if self.generate(&gpu)? != self.generate(&cpu)? { differs("generation") } else { Ok(()) }
@@ -153,7 +163,8 @@ impl Trial {
     #[must_use]
     pub fn spec(&self) -> LanguageSpec {
         let file = ModelFile { name: "model".into(), sha256: [0; 32], bytes: 1 };
-        let targets = self.decoder.projections().to_vec();
+        let mut targets = self.decoder.projections().to_vec();
+        targets.retain(|projection| self.decoder.is_adaptable(*projection));
         LanguageSpec {
             decoder: self.decoder.clone(),
             base: Some(BaseModel { hub: None, files: vec![file] }),
@@ -194,11 +205,21 @@ impl Trial {
                 .finish()
                 .into();
         }
+        if !self.decoder.trains_on_gpu() {
+            return samples::random_safetensors(&Plan::new(&self.decoder, None).tensors, 0).into();
+        }
         let options = TrainingOptions::default();
         let spec = LanguageSpec { base: None, lora: None, options, ..self.spec() };
         randomised(Transformer::new(&spec, &[], None, &[0; 32], 1).expect(VALID))
             .to_safetensors()
             .into()
+    }
+
+    /// Returns the file of an adapter with random weights.
+    #[must_use]
+    pub fn adapter(&self, lora: &Lora) -> WeightFile {
+        let plan = Plan::new(&self.decoder, Some(lora));
+        samples::random_safetensors(&plan.tensors[plan.base_tensors..], 1).into()
     }
 
     /// Returns the model on the CPU, with random trainable weights.
@@ -267,9 +288,8 @@ impl Trial {
             Err(ModelLoadError::Device(error)) => return Err(error),
             loaded => loaded.expect(VALID).with_precision(self.options.precision),
         };
-        let adapter = (self.spec().lora).map(|lora| {
-            model.add_adapter(&lora, &self.trainer().to_safetensors().into()).expect(VALID)
-        });
+        let adapter = (self.spec().lora)
+            .map(|lora| model.add_adapter(&lora, &self.adapter(&lora)).expect(VALID));
         let limits = EngineLimits {
             context: self.decoder.positions as usize,
             kv_cache_bytes: u64::MAX,

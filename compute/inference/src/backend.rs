@@ -51,6 +51,9 @@ pub struct StateAccess<'a> {
     pub checkpoints: &'a [StateCheckpoint],
 }
 
+/// The maximum number of checkpoints that an engine writes in one chunk.
+pub(crate) const CHUNK_CHECKPOINTS_MAX: usize = 3;
+
 /// The recurrent state after a sequence's first `position` tokens.
 #[derive(Debug, Clone)]
 pub struct StateCheckpoint {
@@ -101,9 +104,7 @@ pub(crate) struct LoraWeights<B: Backend> {
 /// The parameters of one layer's causal attention.
 #[derive(Debug)]
 pub(crate) struct AttentionLayer<B: Backend> {
-    /// The index of the layer among those that the KV cache holds.
-    pub(crate) cache_layer: usize,
-    /// The position of the layer's keys and values within a page of the CPU's cache, in floats.
+    /// The position of the layer's keys and values within a page of the cache, in floats.
     pub(crate) cache_offset: usize,
     pub(crate) key_heads: usize,
     pub(crate) head_width: usize,
@@ -111,8 +112,8 @@ pub(crate) struct AttentionLayer<B: Backend> {
     pub(crate) head_norms: [Option<NormWeights<B>>; 3],
     pub(crate) extended: Option<ExtendedAttention>,
     pub(crate) query_scaling: Option<QueryScaling>,
-    /// The sink of each query head, or none.
-    pub(crate) sinks: Vec<f32>,
+    /// The sink of each query head.
+    pub(crate) sinks: Option<B::Vector>,
     /// The number of tokens that a query sees, including its own, or 0 for all earlier tokens.
     pub(crate) window: usize,
     /// The factor of the scores.
@@ -121,8 +122,8 @@ pub(crate) struct AttentionLayer<B: Backend> {
 
 /// The heads of a Gated DeltaNet.
 #[derive(Debug)]
-pub(crate) struct DeltaLayer {
-    pub(crate) heads: Vec<DeltaHead>,
+pub(crate) struct DeltaLayer<B: Backend> {
+    pub(crate) heads: B::DeltaHeads,
     /// The position of the first head among those whose states the cache holds.
     pub(crate) first_slot: usize,
 }
@@ -142,7 +143,7 @@ pub(crate) struct PerLayerWeights<B: Backend> {
 /// Each of them returns `Stopped` if the scope's throttle cancels it, and then leaves its output
 /// partly written. A device that fails or runs out of memory reports that at the latest when a
 /// buffer is read.
-pub(crate) trait Backend: Debug + Send + Sized {
+pub(crate) trait Backend: ExtendedOperations<Self> + Debug + Send + Sized {
     /// A weight matrix in its file's format.
     type Matrix: Clone + Debug + Send;
     /// The f32 weights of a norm or a bias.
@@ -155,6 +156,8 @@ pub(crate) trait Backend: Debug + Send + Sized {
     type KvPages: Debug + Send;
     /// The weights of a mixture of experts.
     type Mixture: Debug + Send;
+    /// The parameters of a Gated DeltaNet's heads.
+    type DeltaHeads: Debug + Send;
 
     /// Returns the failure that has stopped the device.
     fn failure(&self) -> Option<&DeviceError> {
@@ -175,22 +178,17 @@ pub(crate) trait Backend: Debug + Send + Sized {
     /// them again.
     fn set_rehearsing(&mut self, _is_rehearsing: bool) {}
 
-    /// Returns the operations of extended layers.
-    ///
-    /// # Panics
-    /// Panics if the device lacks them.
-    fn extended(&mut self) -> &mut dyn ExtendedOperations<Self> {
-        unreachable!("only the CPU loads extended layers")
-    }
-
     /// Sets the precision of [`Backend::linear`].
     fn set_precision(&mut self, precision: Precision);
 
     /// Makes a matrix available on the device.
     fn load_matrix(&mut self, tensor: &StoredTensor) -> Self::Matrix;
 
-    /// Makes a mixture of experts available on the device, or refuses it.
+    /// Makes a mixture of experts available on the device.
     fn load_mixture(&mut self, weights: MixtureWeights) -> Result<Self::Mixture, ModelLoadError>;
+
+    /// Makes the heads of a Gated DeltaNet available on the device.
+    fn load_delta_heads(&mut self, heads: Vec<DeltaHead>) -> Self::DeltaHeads;
 
     /// Copies a vector to the device.
     fn load_vector(&mut self, values: &[f32]) -> Self::Vector;
@@ -220,6 +218,9 @@ pub(crate) trait Backend: Debug + Send + Sized {
     /// Copies the given rows of `x`.
     fn gather(&mut self, x: &Self::Buffer, rows: &[usize], out: &mut Self::Buffer);
 
+    /// Keeps only the given rows of each buffer. The rows must ascend.
+    fn keep_rows(&mut self, buffers: Vec<&mut Self::Buffer>, rows: &[usize]);
+
     /// Looks up the embeddings of a batch's tokens.
     fn embed(
         &mut self,
@@ -235,6 +236,15 @@ pub(crate) trait Backend: Debug + Send + Sized {
         weights: &NormWeights<Self>,
         x: &Self::Buffer,
         out: &mut Self::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Normalises each row of `x` in place. The contents of `spare` are then arbitrary.
+    fn norm_in_place(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        x: &mut Self::Buffer,
+        spare: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
 
     /// Computes x · W + b for each of the linear layers.
@@ -317,9 +327,8 @@ pub(crate) trait Backend: Debug + Send + Sized {
     ) -> Result<(), Stopped>;
 }
 
-/// The operations of extended layers, which follow the conventions of [`Backend`]. Only the CPU has them, and
-/// [`crate::Model::load_layers`] gives no other device such a decoder.
-pub(crate) trait ExtendedOperations<B: Backend>: Send {
+/// The operations of extended layers, which follow the conventions of [`Backend`].
+pub(crate) trait ExtendedOperations<B: Backend> {
     /// Copies some columns of `x`.
     fn copy_columns(&mut self, x: &B::Buffer, columns: Range<usize>, out: &mut B::Buffer);
 
@@ -372,7 +381,7 @@ pub(crate) trait ExtendedOperations<B: Backend>: Send {
     fn delta_net(
         &mut self,
         scope: &mut PoolScope<'_>,
-        layer: (&DeltaLayer, &mut B::KvPages),
+        layer: (&DeltaLayer<B>, &mut B::KvPages),
         batch: &[SequenceChunk<'_>],
         projected: &B::Buffer,
         out: &mut B::Buffer,
@@ -386,6 +395,14 @@ pub(crate) trait ExtendedOperations<B: Backend>: Send {
         batch: &[SequenceChunk<'_>],
         projected: &mut B::Buffer,
     ) -> Result<(), Stopped>;
+}
+
+impl<B: Backend> AttentionLayer<B> {
+    /// Returns whether the layer takes the keys and values of an earlier one, which has normalised and
+    /// rotated them.
+    pub(crate) fn reads_keys(&self) -> bool {
+        self.extended.is_some_and(|of| of.read_channel().is_some())
+    }
 }
 
 impl SequenceChunk<'_> {

@@ -10,10 +10,6 @@ use std::ops::Range;
 /// The layout of the pages for a range of layers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KvShape {
-    /// The number of layers and the decoder's heads, from which a GPU derives its own layout.
-    pub(crate) layers: usize,
-    pub(crate) key_heads: usize,
-    pub(crate) head_width: usize,
     pub(crate) page_floats: usize,
     /// The number of floats between the states of consecutive heads, and the number of heads in a page.
     pub(crate) slot_floats: usize,
@@ -30,9 +26,6 @@ impl KvShape {
             Mixer::Attention(_) => 0,
         });
         Self {
-            layers: layers.len(),
-            key_heads: decoder.key_heads as usize,
-            head_width: decoder.head_width as usize,
             page_floats: key_offset(decoder, layers).max(size.page_values as usize),
             slot_floats: slots.max().unwrap_or(0),
             slots_per_page: size.heads_per_page as usize,
@@ -64,7 +57,7 @@ pub(crate) fn state_slots(decoder: &Decoder, layers: Range<usize>) -> usize {
     layers.map(heads).sum()
 }
 
-/// Returns the memory that the CPU's cache needs for one sequence of this many tokens, in bytes.
+/// Returns the memory that a cache needs for one sequence of this many tokens, in bytes.
 #[must_use]
 pub fn kv_cache_bytes(decoder: &Decoder, tokens: usize) -> u64 {
     stage_cache_bytes(decoder, decoder.all_layers(), tokens)

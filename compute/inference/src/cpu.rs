@@ -2,8 +2,8 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, ExtendedOperations, LinearWeights, LoraWeights,
-        NormWeights, SequenceChunk,
+        AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights,
+        SequenceChunk,
     },
     cache_layout::KvShape,
     cpu_attention::CpuKvPages,
@@ -13,8 +13,8 @@ use crate::{
 use matrixai_kernels::{
     Stopped,
     exact::{
-        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope, Product,
-        ProjectionScratch, StoredMatrix, WeightFormat,
+        Activation, DeltaHead, Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope,
+        Product, ProjectionScratch, StoredMatrix, WeightFormat,
     },
 };
 use matrixai_model::{
@@ -23,7 +23,7 @@ use matrixai_model::{
     weights::StoredTensor,
 };
 use matrixai_protocol::language::{AttentionKind, Precision};
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, mem::swap, ops::Range};
 
 /// The cost per element in matrix product operations, from which the thread pool decides whether a
 /// row operation is worth dividing. `LIGHT` applies to additions, and `HEAVY` to non-linear
@@ -78,10 +78,7 @@ impl Backend for CpuBackend {
     type Rope = RopeTable;
     type KvPages = CpuKvPages;
     type Mixture = MixtureWeights;
-
-    fn extended(&mut self) -> &mut dyn ExtendedOperations<Self> {
-        self
-    }
+    type DeltaHeads = Vec<DeltaHead>;
 
     fn set_precision(&mut self, precision: Precision) {
         self.precision = precision;
@@ -93,6 +90,10 @@ impl Backend for CpuBackend {
 
     fn load_mixture(&mut self, weights: MixtureWeights) -> Result<MixtureWeights, ModelLoadError> {
         Ok(weights)
+    }
+
+    fn load_delta_heads(&mut self, heads: Vec<DeltaHead>) -> Vec<DeltaHead> {
+        heads
     }
 
     fn load_vector(&mut self, values: &[f32]) -> Vec<f32> {
@@ -127,6 +128,15 @@ impl Backend for CpuBackend {
         let (x, mut out) = (x.matrix(), out.reshape(rows.len(), x.columns));
         for (to, from) in rows.iter().enumerate() {
             out.row(to).copy_from_slice(x.row(*from));
+        }
+    }
+
+    fn keep_rows(&mut self, buffers: Vec<&mut CpuBuffer>, rows: &[usize]) {
+        for CpuBuffer { values, columns } in buffers {
+            for (to, from) in rows.iter().enumerate() {
+                values.copy_within(from * *columns..(from + 1) * *columns, to * *columns);
+            }
+            values.fit(rows.len() * *columns);
         }
     }
 
@@ -175,6 +185,16 @@ impl Backend for CpuBackend {
             }
             thread.record_ops(2 * LIGHT * x.len())
         })
+    }
+
+    fn norm_in_place(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        x: &mut CpuBuffer,
+        spare: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        self.norm(scope, weights, x, spare).map(|()| swap(x, spare))
     }
 
     fn linear(
@@ -293,9 +313,7 @@ impl Backend for CpuBackend {
         cache: &mut CpuKvPages,
     ) -> Result<(), Stopped> {
         rope.extend_to(batch.iter().map(SequenceChunk::end).max().unwrap_or(0));
-        // Shared keys and values have been normalised and rotated by the layer that computed them.
-        let rotated =
-            if layer.extended.is_some_and(|of| of.read_channel().is_some()) { 1 } else { 2 };
+        let rotated = if layer.reads_keys() { 1 } else { 2 };
         cache.append(scope, layer, batch, qkv.matrix_mut(), |simd, position, parts| {
             for (index, heads) in parts.into_iter().enumerate() {
                 if let Some(norm) = &layer.head_norms[index] {

@@ -121,7 +121,7 @@ impl CpuKvPages {
     }
 
     /// Writes the attention of every query to `out`.
-    pub(crate) fn attend<B: Backend>(
+    pub(crate) fn attend<B: Backend<Vector = Vec<f32>>>(
         &self,
         scope: &mut PoolScope<'_>,
         layer: &AttentionLayer<B>,
@@ -157,7 +157,10 @@ impl CpuKvPages {
                             pages: &page_tables[head * pages..][..pages],
                             window: layer.window,
                             scale: layer.scale,
-                            sinks: layer.sinks.get(first / head_width..).unwrap_or_default(),
+                            sinks: layer
+                                .sinks
+                                .as_ref()
+                                .map_or(&[], |all| &all[first / head_width..]),
                         };
                         tasks.push(AttentionTask { attention, out });
                     }

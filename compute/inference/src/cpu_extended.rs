@@ -99,7 +99,7 @@ impl ExtendedOperations<Self> for CpuBackend {
     fn delta_net(
         &mut self,
         scope: &mut PoolScope<'_>,
-        (layer, cache): (&DeltaLayer, &mut CpuKvPages),
+        (layer, cache): (&DeltaLayer<Self>, &mut CpuKvPages),
         batch: &[SequenceChunk<'_>],
         projected: &CpuBuffer,
         out: &mut CpuBuffer,

@@ -7,32 +7,39 @@ use crate::{
         SequenceChunk,
     },
     cache_layout::KvShape,
+    cuda_attention::{CudaKvPages, CudaRope, device_norm, load_states},
+    cuda_experts::{CudaMixture, CudaMixtureScratch},
     experts::MixtureWeights,
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{Activation, PAGE_TOKENS, PoolScope},
+    exact::{Activation, DeltaHead, PoolScope},
     gpu::exact::{
-        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch, DeviceError,
-        DeviceMatrix, DeviceNorm, DeviceProduct, DeviceWeights, ExactGpu, GpuStream, ProductOutput,
+        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch, DeviceDeltaNet,
+        DeviceError, DeviceMatrix, DeviceProduct, DeviceStates, DeviceWeights, ExactGpu, GpuStream,
+        ProductOutput,
     },
 };
-use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
+use matrixai_model::{ModelLoadError, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Precision};
-use std::{array, convert::Infallible, ops::Range, sync::Arc};
+use std::{array, ops::Range, sync::Arc};
 
 #[derive(Debug)]
 pub(crate) struct CudaBackend {
     gpu: ExactGpu,
-    on: GpuStream,
+    pub(crate) on: GpuStream,
     precision: Precision,
-    batch: DeviceBatch,
+    pub(crate) batch: DeviceBatch,
+    pub(crate) states: DeviceStates,
     /// The rows that are being gathered.
     rows: DeviceArray<u32>,
+    /// The rows that are kept of a buffer, or the queries, keys and values of a Gated DeltaNet.
+    pub(crate) spare: DeviceArray,
     quantised: DeviceArray<u32>,
     /// The products A · x of a LoRA adapter.
     low_rank: DeviceArray,
     attention: AttentionScratch,
+    mixture: CudaMixtureScratch,
     /// The host's copies of the buffers that were last read.
     copies: [Vec<f32>; 2],
 }
@@ -43,23 +50,8 @@ pub(crate) struct CudaBuffer {
     columns: usize,
 }
 
-#[derive(Debug)]
-pub(crate) struct CudaRope {
-    table: RopeTable,
-    angles: DeviceArray,
-    /// The number of a head's elements that are rotated, which may be 0.
-    width: usize,
-}
-
-/// A KV cache whose pages are all allocated at once, so that no step allocates.
-#[derive(Debug)]
-pub(crate) struct CudaKvPages {
-    shape: KvShape,
-    pages: DeviceArray,
-}
-
 impl CudaBuffer {
-    fn matrix(&self) -> DeviceMatrix<'_> {
+    pub(crate) fn matrix(&self) -> DeviceMatrix<'_> {
         self.values.matrix(self.columns)
     }
 }
@@ -71,15 +63,18 @@ impl CudaBackend {
             on: gpu.stream(),
             precision: Precision::F32,
             batch: DeviceBatch::default(),
+            states: DeviceStates::default(),
             rows: DeviceArray::default(),
+            spare: DeviceArray::default(),
             quantised: DeviceArray::default(),
             low_rank: DeviceArray::default(),
             attention: AttentionScratch::default(),
+            mixture: CudaMixtureScratch::default(),
             copies: Default::default(),
         }
     }
 
-    fn reshape<'a>(
+    pub(crate) fn reshape<'a>(
         &self,
         out: &'a mut CudaBuffer,
         rows: usize,
@@ -88,42 +83,9 @@ impl CudaBackend {
         out.columns = columns;
         self.on.shaped(&mut out.values, rows, columns)
     }
-}
 
-fn row(vector: &DeviceArray) -> DeviceMatrix<'_> {
-    vector.matrix(vector.len())
-}
-
-fn device_norm(NormWeights { weight, bias, epsilon }: &NormWeights<CudaBackend>) -> DeviceNorm<'_> {
-    DeviceNorm {
-        weights: row(weight),
-        bias: bias.as_ref().map(row),
-        epsilon: *epsilon,
-        has_offset: false,
-    }
-}
-
-const fn layer_floats(shape: KvShape) -> usize {
-    2 * PAGE_TOKENS * shape.key_heads * shape.head_width
-}
-
-fn causal_attention<'a>(
-    batch: &'a DeviceBatch,
-    (layer, CudaKvPages { shape, pages }): (&AttentionLayer<CudaBackend>, &'a CudaKvPages),
-    qkv: &'a CudaBuffer,
-) -> DeviceAttention<'a> {
-    let floats = layer_floats(*shape);
-    let own = layer.cache_layer * floats..(layer.cache_layer + 1) * floats;
-    DeviceAttention {
-        batch,
-        qkv: qkv.matrix(),
-        cache: Some(pages.matrix(shape.layers * floats).column_range(own)),
-        key_heads: shape.key_heads,
-        width: shape.head_width,
-        window: layer.window,
-        is_causal: true,
-        scale: layer.scale,
-        sinks: None,
+    fn load_rows(&mut self, rows: &[usize]) {
+        self.on.upload(&Vec::from_iter(rows.iter().map(|row| *row as u32)), &mut self.rows);
     }
 }
 
@@ -133,7 +95,8 @@ impl Backend for CudaBackend {
     type Buffer = CudaBuffer;
     type Rope = CudaRope;
     type KvPages = CudaKvPages;
-    type Mixture = Infallible;
+    type Mixture = CudaMixture;
+    type DeltaHeads = DeviceDeltaNet;
 
     fn failure(&self) -> Option<&DeviceError> {
         self.on.failure()
@@ -159,8 +122,12 @@ impl Backend for CudaBackend {
         Arc::new(self.on.weights(&tensor.matrix()))
     }
 
-    fn load_mixture(&mut self, _: MixtureWeights) -> Result<Infallible, ModelLoadError> {
-        Err(ModelLoadError::Spec("a mixture of experts runs only on the CPU".to_owned()))
+    fn load_mixture(&mut self, weights: MixtureWeights) -> Result<CudaMixture, ModelLoadError> {
+        CudaMixture::load(&self.on, &weights)
+    }
+
+    fn load_delta_heads(&mut self, heads: Vec<DeltaHead>) -> DeviceDeltaNet {
+        self.on.delta_net(&heads)
     }
 
     fn load_vector(&mut self, values: &[f32]) -> DeviceArray {
@@ -168,25 +135,15 @@ impl Backend for CudaBackend {
     }
 
     fn new_rope(&self, kind: &AttentionKind) -> CudaRope {
-        let (table, width) = (RopeTable::new(kind), kind.rotary_width as usize);
-        CudaRope { table, angles: DeviceArray::default(), width }
+        CudaRope::new(kind)
     }
 
     fn new_kv_pages(&self, shape: KvShape, count: usize) -> CudaKvPages {
-        let mut pages = DeviceArray::default();
-        self.on.fit(&mut pages, count * shape.layers * layer_floats(shape));
-        CudaKvPages { shape, pages }
+        CudaKvPages::new(&self.on, shape, count)
     }
 
-    fn copy_page(
-        &mut self,
-        CudaKvPages { shape, pages }: &mut CudaKvPages,
-        from: usize,
-        to: usize,
-    ) {
-        let layers = |page: usize| page * shape.layers..(page + 1) * shape.layers;
-        let all = pages.matrix(layer_floats(*shape));
-        self.on.copy(all.row_range(layers(from)), all.row_range(layers(to)));
+    fn copy_page(&mut self, cache: &mut CudaKvPages, from: usize, to: usize) {
+        cache.copy_page(&self.on, from, to);
     }
 
     fn write(&mut self, values: &[f32], columns: usize, out: &mut CudaBuffer) {
@@ -216,8 +173,19 @@ impl Backend for CudaBackend {
         if rows.iter().copied().eq(0..rows.len()) {
             return self.on.copy(x.matrix().row_range(0..rows.len()), out);
         }
-        self.on.upload(&rows.iter().map(|row| *row as u32).collect::<Vec<_>>(), &mut self.rows);
+        self.load_rows(rows);
         self.on.copy_rows((x.matrix(), Some(self.rows.matrix(1))), (out, None));
+    }
+
+    fn keep_rows(&mut self, buffers: Vec<&mut CudaBuffer>, rows: &[usize]) {
+        self.load_rows(rows);
+        for buffer in buffers {
+            let (x, columns) = (buffer.matrix(), buffer.columns);
+            assert!(rows.iter().all(|row| *row < x.rows()), "the rows exist");
+            let kept = self.on.shaped(&mut self.spare, rows.len(), columns);
+            self.on.copy_rows((x, Some(self.rows.matrix(1))), (kept, None));
+            self.on.copy(kept, self.on.shaped(&mut buffer.values, rows.len(), columns));
+        }
     }
 
     fn begin_batch(&mut self, batch: &[SequenceChunk<'_>]) {
@@ -227,6 +195,7 @@ impl Backend for CudaBackend {
             pages,
         };
         self.on.load_batch(batch.iter().map(sequence), &mut self.batch);
+        load_states(&self.on, batch, &mut self.states);
     }
 
     fn embed(
@@ -240,7 +209,7 @@ impl Backend for CudaBackend {
         let out = self.reshape(out, self.batch.rows(), table.columns());
         self.on.embed(table, self.batch.ids(), (weights.scale.unwrap_or(1.0), false), out);
         if let Some(token_type) = &weights.token_type {
-            self.on.add(row(token_type), out);
+            self.on.add(token_type.row(), out);
         }
         if let Some(table) = weights.positions.as_ref().map(|table| table.view()) {
             assert!(self.batch.end() <= table.rows(), "the positions exist");
@@ -260,6 +229,17 @@ impl Backend for CudaBackend {
         Ok(())
     }
 
+    fn norm_in_place(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        x: &mut CudaBuffer,
+        _: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        self.on.norm(&device_norm(weights), [x.matrix(); 2], None);
+        Ok(())
+    }
+
     fn linear(
         &mut self,
         _: &mut PoolScope<'_>,
@@ -274,7 +254,7 @@ impl Backend for CudaBackend {
             let columns = first
                 ..first + if weights.is_input_major { matrix.columns() } else { matrix.rows() };
             first = columns.end;
-            (columns, (matrix, bias.map(|(_, bias)| row(bias))))
+            (columns, (matrix, bias.map(|(_, bias)| bias.row())))
         });
         let placed: Vec<_> = placed.collect();
         let out = self.reshape(out, x.rows(), first);
@@ -327,11 +307,14 @@ impl Backend for CudaBackend {
     fn mix_experts(
         &mut self,
         _: &mut PoolScope<'_>,
-        mixture: &Infallible,
-        _: [&CudaBuffer; 2],
-        _: &mut CudaBuffer,
+        mixture: &CudaMixture,
+        inputs: [&CudaBuffer; 2],
+        out: &mut CudaBuffer,
     ) -> Result<(), Stopped> {
-        match *mixture {}
+        let [residual, x] = inputs.map(CudaBuffer::matrix);
+        let out = self.reshape(out, x.rows(), x.columns());
+        mixture.mix(&self.on, [residual, x], (&mut self.mixture, &mut self.quantised), out);
+        Ok(())
     }
 
     fn activate(
@@ -370,35 +353,19 @@ impl Backend for CudaBackend {
         qkv: &mut CudaBuffer,
         cache: &mut CudaKvPages,
     ) -> Result<(), Stopped> {
-        let attention = causal_attention(&self.batch, (layer, cache), qkv);
-        let keys = attention.key_heads * attention.width;
-        let (all, queries) = (attention.qkv, qkv.columns - 2 * keys);
-        for (norm, columns) in
-            layer.head_norms.iter().flatten().zip([0..queries, queries..queries + keys])
-        {
-            self.on.norm(&device_norm(norm), [all.column_range(columns); 2], None);
-        }
-        if rope.width > 0 {
-            if rope.angles.len() < self.batch.end() * rope.width {
-                rope.table.extend_to(self.batch.end());
-                self.on.upload(rope.table.angles(), &mut rope.angles);
-            }
-            let rotated = (all.column_range(0..queries + keys), attention.width);
-            self.on.rope(&self.batch, rotated, rope.angles.matrix(rope.width), 1.0);
-        }
-        self.on.store_kv(&attention);
+        cache.append(&self.on, (layer, rope), &self.batch, qkv.matrix());
         Ok(())
     }
 
     fn attend(
         &mut self,
         _: &mut PoolScope<'_>,
-        layer: (&AttentionLayer<Self>, &CudaKvPages),
+        (layer, cache): (&AttentionLayer<Self>, &CudaKvPages),
         _: &[SequenceChunk<'_>],
         qkv: &CudaBuffer,
         out: &mut CudaBuffer,
     ) -> Result<(), Stopped> {
-        let attention = causal_attention(&self.batch, layer, qkv);
+        let attention = cache.attention(layer, &self.batch, qkv.matrix());
         let columns = qkv.columns - 2 * attention.key_heads * attention.width;
         let out = self.reshape(out, self.batch.rows(), columns);
         self.on.attend(&attention, &mut self.attention, out);

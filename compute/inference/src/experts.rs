@@ -114,7 +114,7 @@ impl MixtureScratch {
                 .map(|of| MatrixMut::new(of.fit(x.rows() * width), width));
             scope.rows(rows, ACTIVATION_OPS, &|simd, row, [y, unit]| {
                 simd.norm(residual.row(row), weight, false, *epsilon, unit, y);
-                simd.scale(y, 1.0 / (width as f32).sqrt());
+                simd.scale(y, router_input_scale(width));
             })?;
         }
         let x = if router.norm.is_some() { Matrix::new(&self.outer, width) } else { x };
@@ -197,6 +197,11 @@ impl MixtureScratch {
         }
         Ok(())
     }
+}
+
+/// Returns the factor that follows a router's own norm, in a decoder of this width.
+pub(crate) fn router_input_scale(width: usize) -> f32 {
+    1.0 / (width as f32).sqrt()
 }
 
 /// Returns a token's experts in ascending order, with their shares. The logits are padded to whole vectors.

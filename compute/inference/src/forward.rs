@@ -1,15 +1,14 @@
 //! The forward pass of a range of a decoder's layers over a batch of sequences, on any back end.
 
 use crate::{
-    backend::{AdapterId, Backend, EmbeddingWeights, PerLayerWeights, SequenceChunk, StateAccess},
+    backend::{Backend, EmbeddingWeights, PerLayerWeights, SequenceChunk, StateAccess},
     cache_layout::KvShape,
     layers::{HeadWeights, LayerLoader, SublayerWeights},
-    scheduler::EngineLimits,
     sublayer::{Buffers, SublayerPass},
 };
 use matrixai_kernels::{
-    Stopped, Unthrottled,
-    exact::{Activation, InstructionSet, PAGE_TOKENS, PoolScope, ThreadPool},
+    Stopped,
+    exact::{Activation, PoolScope},
     gpu::exact::DeviceError,
 };
 use matrixai_model::{
@@ -24,7 +23,7 @@ use std::ops::Range;
 /// of the same names here.
 #[derive(Debug)]
 pub(crate) struct Network<B: Backend> {
-    backend: B,
+    pub(crate) backend: B,
     stream: StreamLayout,
     kv_shape: KvShape,
     cache: B::KvPages,
@@ -105,6 +104,15 @@ impl<B: Backend> Network<B> {
         self.kv_shape
     }
 
+    /// Returns the width of the hidden states that the layers take, unless they start with the embedding.
+    pub(crate) fn input_width(&self) -> Option<usize> {
+        self.embedding.is_none().then(|| self.stream.width())
+    }
+
+    pub(crate) const fn has_head(&self) -> bool {
+        self.head.is_some()
+    }
+
     pub(crate) fn add_adapter(
         &mut self,
         (decoder, layers): (&Decoder, &Range<usize>),
@@ -156,71 +164,6 @@ impl<B: Backend> Network<B> {
         self.backend.failure()
     }
 
-    /// Allocates the activations of the largest batch and a KV cache of at most `pages`, on a device
-    /// with memory of its own. Returns the number of pages.
-    pub(crate) fn reserve(
-        &mut self,
-        limits: &EngineLimits,
-        adapter: Option<AdapterId>,
-        (pages, page_bytes): (usize, u64),
-    ) -> Result<usize, DeviceError> {
-        if self.backend.free_bytes().is_none() {
-            return Ok(pages);
-        }
-        self.backend.set_rehearsing(true);
-        // The back end records any failure.
-        self.rehearse(limits, adapter).ok();
-        self.backend.set_rehearsing(false);
-        // Half of the memory is left for other models, such as those that check answers. A smaller
-        // context would change answers, so one context is allocated in any case.
-        let (context, free) = (limits.context.div_ceil(PAGE_TOKENS), self.backend.free_bytes());
-        let room = usize::try_from(free.unwrap_or(0) / 2 / page_bytes).unwrap_or(usize::MAX);
-        // A stage holds the sequences of all stages' batches.
-        let is_whole = self.embedding.is_some() && self.head.is_some();
-        let useful = context.saturating_mul(limits.batch_sequences * if is_whole { 1 } else { 16 });
-        let pages = pages.min(room).min(useful).max(context);
-        self.reserve_pages(pages);
-        self.confirm().map(|()| pages)
-    }
-
-    /// Runs a batch that has the most sequences, tokens and positions that the limits allow.
-    fn rehearse(
-        &mut self,
-        limits: &EngineLimits,
-        adapter: Option<AdapterId>,
-    ) -> Result<(), Stopped> {
-        let (tokens, pages) =
-            (vec![0; limits.context], vec![0; limits.context.div_ceil(PAGE_TOKENS)]);
-        let chunk = |count: usize| {
-            let (tokens, position) = (&tokens[..count], limits.context - count);
-            SequenceChunk {
-                tokens,
-                position,
-                pages: &pages,
-                adapter,
-                outputs: count,
-                state: StateAccess::default(),
-            }
-        };
-        let prompts = (0..limits.batch_tokens).step_by(limits.context);
-        let prompts = prompts.map(|done| chunk(limits.context.min(limits.batch_tokens - done)));
-        let mut batch: Vec<_> = prompts.chain(vec![chunk(1); limits.batch_sequences + 1]).collect();
-        // A token without an output makes the buffers change roles, so each is tried in both.
-        batch.last_mut().into_iter().for_each(|last| last.outputs = 0);
-        let rows: usize = batch.iter().map(|chunk| chunk.tokens.len()).sum();
-        let input = self.embedding.is_none().then(|| vec![0.0; rows * self.stream.width()]);
-        let (mut thread_pool, mut throttle) =
-            (ThreadPool::new(InstructionSet::fastest(), 1), Unthrottled);
-        let scope = &mut thread_pool.scope(&mut throttle);
-        for _ in 0..2 {
-            self.forward(scope, &batch, input.as_deref())?;
-        }
-        if self.head.is_some() {
-            self.logits(scope, &Vec::from_iter(0..limits.batch_sequences))?;
-        }
-        Ok(())
-    }
-
     pub(crate) fn forward(
         &mut self,
         scope: &mut PoolScope<'_>,
@@ -232,8 +175,18 @@ impl<B: Backend> Network<B> {
         self.backend.begin_batch(batch);
         match (&self.embedding, input) {
             (Some(embedding), None) => {
+                // A stage also sends the channels that only later stages write.
+                if self.head.is_none() {
+                    let channels = &mut self.buffers.channels;
+                    let end =
+                        self.per_layer.as_ref().map_or(channels.len(), |of| of.plan.first_channel);
+                    for (channel, width) in channels[..end].iter_mut().zip(&self.stream.widths[1..])
+                    {
+                        self.backend.write(&vec![0.0; rows * width], *width, channel);
+                    }
+                }
                 self.backend.embed(embedding, batch, &mut self.buffers.residual);
-                self.begin_channels(scope, batch, rows)?;
+                self.embed_per_layer(scope, batch)?;
             }
             (None, Some(input)) if input.len() == rows * self.stream.width() => {
                 match &self.stream.widths[..] {
@@ -263,24 +216,20 @@ impl<B: Backend> Network<B> {
         self.backend.write(values, self.stream.widths[0], &mut self.buffers.update);
     }
 
-    /// Computes the embeddings of all layers, and clears the channels that later layers write.
-    fn begin_channels(
+    /// Writes the embedding of each layer to its channel, if the decoder has such embeddings.
+    fn embed_per_layer(
         &mut self,
         scope: &mut PoolScope<'_>,
         batch: &[SequenceChunk<'_>],
-        rows: usize,
     ) -> Result<(), Stopped> {
         let Self { backend, buffers: Buffers { residual, channels, projected, .. }, .. } = self;
-        let first = self.per_layer.as_ref().map_or(channels.len(), |of| of.plan.first_channel);
-        for (channel, width) in channels[..first].iter_mut().zip(&self.stream.widths[1..]) {
-            backend.write(&vec![0.0; rows * width], *width, channel);
-        }
         let Some(weights) = &self.per_layer else { return Ok(()) };
         backend.linear(scope, &weights.projection, residual, projected)?;
-        backend.extended().embed_per_layer(scope, weights, batch, projected)?;
+        backend.embed_per_layer(scope, weights, batch, projected)?;
+        let first = weights.plan.first_channel;
         let width = self.stream.widths[1 + first];
         for (layer, channel) in channels[first..].iter_mut().enumerate() {
-            backend.extended().copy_columns(projected, layer * width..(layer + 1) * width, channel);
+            backend.copy_columns(projected, layer * width..(layer + 1) * width, channel);
         }
         Ok(())
     }
@@ -312,13 +261,7 @@ impl<B: Backend> Network<B> {
                 pass.append_kv((layer, &mut ropes[*kind]), cache)?;
             } else if let Some(layer) = &weights.delta_net {
                 let Buffers { projected, mixed, .. } = pass.buffers;
-                pass.backend.extended().delta_net(
-                    pass.scope,
-                    (layer, cache),
-                    batch,
-                    projected,
-                    mixed,
-                )?;
+                pass.backend.delta_net(pass.scope, (layer, cache), batch, projected, mixed)?;
             } else {
                 pass.feed_forward()?;
                 pass.finish()?;
@@ -377,7 +320,7 @@ impl<B: Backend> Network<B> {
         self.backend.gather(residual, rows, update);
         self.backend.norm(scope, &head.norm, update, normed)?;
         self.backend.linear(scope, &head.linear, normed, logits)?;
-        head.cap.map_or(Ok(()), |cap| self.backend.extended().soft_cap(scope, cap, logits))?;
+        head.cap.map_or(Ok(()), |cap| self.backend.soft_cap(scope, cap, logits))?;
         Ok(self.backend.read([logits])?[0])
     }
 }
@@ -391,7 +334,13 @@ fn outputs<'a>(batch: &[SequenceChunk<'a>]) -> (Vec<SequenceChunk<'a>>, Vec<usiz
         if chunk.outputs > 0 {
             let skipped = chunk.tokens.len() - chunk.outputs;
             let (tokens, position) = (&chunk.tokens[skipped..], chunk.position + skipped);
-            chunks.push(SequenceChunk { tokens, position, ..*chunk });
+            // All recurrent states have been written when the other rows are dropped.
+            chunks.push(SequenceChunk {
+                tokens,
+                position,
+                state: StateAccess::default(),
+                ..*chunk
+            });
             rows.extend(bottom - chunk.outputs..bottom);
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct SublayerWeights<B: Backend> {
     pub(crate) input: AdaptedLinear<B>,
     /// The parameters of an attention sublayer, and the index of their RoPE table.
     pub(crate) attention: Option<(AttentionLayer<B>, usize)>,
-    pub(crate) delta_net: Option<DeltaLayer>,
+    pub(crate) delta_net: Option<DeltaLayer<B>>,
     /// Whether the sublayer adds something to the cache that no earlier one does.
     pub(crate) fills_cache: bool,
     pub(crate) output: AdaptedLinear<B>,
@@ -120,7 +120,12 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         layers: Range<usize>,
     ) -> Result<Vec<SublayerWeights<B>>, ModelLoadError> {
         let first = layers.start;
-        (2 * first..2 * layers.end).map(|index| self.sublayer(index, first)).collect()
+        // A device that is full must not make the host read and rearrange the remaining weights.
+        let load = |index| match self.backend.failure() {
+            Some(failure) => Err(failure.clone().into()),
+            None => self.sublayer(index, first),
+        };
+        (2 * first..2 * layers.end).map(load).collect()
     }
 
     /// Loads a sublayer, for a cache that starts with the layer `first`.
@@ -133,7 +138,9 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         let (sublayer, decoder) = (&plan.sublayers[index], &plan.decoder);
         let delta_net = match sublayer.mixer {
             Some(ExtendedMixer::DeltaNet(tensors)) => Some(DeltaLayer {
-                heads: tensors.heads(|id| self.tensors[&id].values()),
+                heads: self
+                    .backend
+                    .load_delta_heads(tensors.heads(|id| self.tensors[&id].values())),
                 first_slot: state_slots(decoder, first..layer),
             }),
             _ => None,
@@ -206,16 +213,13 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
             NormWeights { weight, bias: None, epsilon }
         });
         let attention = AttentionLayer {
-            cache_layer: layer - first,
             cache_offset: key_offset(decoder, first..decoder.cache_owner(first, layer)),
             key_heads: heads.key_heads as usize,
             head_width: heads.head_width as usize,
             head_norms: [query?, key?, value],
             extended,
             query_scaling: decoder.features.extensions.query_scaling,
-            sinks: extended
-                .and_then(|of| of.sinks)
-                .map_or(Ok(Vec::new()), |id| self.values(id, false))?,
+            sinks: extended.and_then(|of| of.sinks).map(|id| self.vector(id, false)).transpose()?,
             window: decoder.attention_kinds()[kind].window as usize,
             scale: plan.score_scale_of(heads.head_width),
         };

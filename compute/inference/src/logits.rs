@@ -7,6 +7,11 @@ use matrixai_kernels::exact::{Floats, InstructionSet};
 /// softmax kernel also needs rows padded to this length.
 const LANES: usize = 16;
 
+/// Returns the number of rows of logits that exist at a time for prompts and drafts, which take 16 MiB.
+pub(crate) const fn scored_rows_max(vocabulary: usize) -> usize {
+    (1 << 22) / vocabulary
+}
+
 /// A token with the log-probabilities that its request asked for. These are natural logarithms and
 /// come from the model's own logits, before temperature, bias, penalties and constraints.
 #[derive(Debug, Clone, PartialEq)]

@@ -7,6 +7,8 @@ use crate::{
     cuda::CudaBackend,
     error::InferenceError,
     forward::Network,
+    logits::scored_rows_max,
+    rehearsal::{LargestLoad, reserve},
     request::GenerationRequest,
     scheduler::EngineLimits,
 };
@@ -62,7 +64,7 @@ impl Model {
     ///
     /// # Errors
     /// Fails in the same cases as [`Model::load`], if the range is empty or exceeds the layers, and
-    /// if the device fails or has too little memory.
+    /// if the device fails or has too little memory. A GPU also refuses [`ModelLoadError::MixedExperts`].
     pub fn load_layers(
         device: &ComputeDevice,
         decoder: &Decoder,
@@ -79,9 +81,6 @@ impl Model {
             None => DeviceNetwork::Cpu(
                 Network::load(CpuBackend::default(), decoder, files, range)?.into(),
             ),
-            Some(_) if decoder.has_extended_layers() => {
-                return Err(ModelLoadError::Spec("its layers run only on CPUs".to_owned()));
-            }
             Some(gpu) => DeviceNetwork::Cuda(
                 Network::load(CudaBackend::new(gpu), decoder, files, range)?.into(),
             ),
@@ -151,7 +150,7 @@ impl Model {
     }
 
     /// Returns the size of a page of the KV cache, which holds `PAGE_TOKENS` tokens of the loaded
-    /// layers. A GPU's pages are at most this large.
+    /// layers.
     #[must_use]
     pub fn page_bytes(&self) -> u64 {
         self.kv_shape().page_bytes()
@@ -185,10 +184,10 @@ impl Model {
     /// Lowers the context to what the model and its KV cache hold, and returns the number of pages.
     /// A GPU allocates all memory for these limits now.
     pub(crate) fn prepare(&mut self, limits: &mut EngineLimits) -> Result<usize, InferenceError> {
-        let page_bytes = self.page_bytes();
         let pages = limits.fit(self.kv_shape(), self.decoder.positions)?;
-        let (adapter, cache) = (self.adapters.checked_sub(1).map(AdapterId), (pages, page_bytes));
-        Ok(with_network!(&mut self.network, |network| network.reserve(limits, adapter, cache))?)
+        let (adapters, scored) = (self.adapters, scored_rows_max(self.decoder.vocabulary as usize));
+        let load = LargestLoad { limits: *limits, adapters, scored };
+        Ok(with_network!(&mut self.network, |network| reserve(network, &load, pages))?)
     }
 
     /// Runs the loaded layers on a batch, and appends its tokens to the KV cache. `input` is `None`

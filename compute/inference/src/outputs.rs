@@ -1,17 +1,18 @@
 //! The end of a forward pass: scoring the tokens of prompts, and sampling the next tokens.
 
 use crate::{
-    error::InferenceError, logits::ScoredToken, model::Model, request::FinishReason,
-    sampling::SamplerScratch, sequence::Sequence,
+    error::InferenceError,
+    logits::{ScoredToken, scored_rows_max},
+    model::Model,
+    request::FinishReason,
+    sampling::SamplerScratch,
+    sequence::Sequence,
 };
 use matrixai_kernels::{
     Stopped, Throttle,
     exact::{InstructionSet, PoolScope, ThreadPool},
 };
 use std::sync::{Mutex, PoisonError};
-
-/// The maximum number of logits that exist at a time for prompts and drafts, which take 16 MiB.
-const SCORED_LOGITS_MAX: usize = 1 << 22;
 
 /// Turns the last layer's hidden states into the sequences' scores and tokens.
 #[derive(Debug, Default)]
@@ -61,7 +62,7 @@ impl OutputSampler {
             }
         }
         let vocabulary = model.decoder().vocabulary as usize;
-        let height = (SCORED_LOGITS_MAX / vocabulary).max(batch.len());
+        let height = scored_rows_max(vocabulary).max(batch.len());
         let mut pieces = sampled_rows.chunks(height).zip(owners.chunks(height));
         let (rows, mut owners) = pieces.next().unwrap_or_default();
         let mut scope = thread_pool.scope(throttle);
@@ -118,7 +119,7 @@ fn score_prompts(
     prompt_rows: &[PromptRow],
 ) -> Result<Vec<Result<ScoredToken, InferenceError>>, Stopped> {
     let vocabulary = model.decoder().vocabulary as usize;
-    let height = SCORED_LOGITS_MAX / vocabulary;
+    let height = scored_rows_max(vocabulary);
     let mut scores = vec![Err(InferenceError::Stopped); prompt_rows.len()];
     for (piece, scores) in prompt_rows.chunks(height).zip(scores.chunks_mut(height)) {
         let rows: Vec<usize> = piece.iter().map(|entry| entry.row).collect();

@@ -1,7 +1,7 @@
 //! The steps of one sublayer's forward pass, on any back end.
 
 use crate::{
-    backend::{AttentionLayer, Backend, NormWeights, SequenceChunk},
+    backend::{AttentionLayer, Backend, SequenceChunk},
     layers::{AdaptedLinear, BranchWeights, SublayerWeights},
 };
 use matrixai_kernels::{
@@ -9,9 +9,9 @@ use matrixai_kernels::{
     exact::{Activation, PoolScope},
 };
 use matrixai_model::plan::SharedKeys;
-use std::mem::swap;
 
-/// The activations of a batch, reused from step to step.
+/// The activations of a batch, reused from step to step. On a GPU each buffer keeps its role, so that one
+/// rehearsal finds its largest size, and its address is the same in every step.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers<T> {
     pub(crate) residual: T,
@@ -21,7 +21,7 @@ pub(crate) struct Buffers<T> {
     pub(crate) normed: T,
     /// The concatenated outputs of a sublayer's input projections.
     pub(crate) projected: T,
-    /// The projections of an extended attention layer, once `projected` holds its queries, keys and values.
+    /// The projections of an extended attention layer, whose queries, keys and values are in `projected`.
     pub(crate) unarranged: T,
     /// The input of a sublayer's output projection.
     pub(crate) mixed: T,
@@ -48,7 +48,9 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         if weights.is_mixture {
             return Ok(());
         }
-        linear(*backend, scope, &weights.input, batch, &buffers.normed, &mut buffers.projected)
+        let is_extended = weights.attention.as_ref().is_some_and(|(of, _)| of.extended.is_some());
+        let out = if is_extended { &mut buffers.unarranged } else { &mut buffers.projected };
+        linear(*backend, scope, &weights.input, batch, &buffers.normed, out)
     }
 
     /// Turns the projections into queries, keys and values, and appends the last two to the KV cache.
@@ -65,20 +67,15 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
             ..
         } = self;
         if let Some(extended) = &layer.extended {
-            swap(projected, unarranged);
             let shared = extended.read_channel().map(|channel| &channels[channel]);
-            backend.extended().arrange(scope, extended, (unarranged, shared), projected)?;
+            backend.arrange(scope, extended, (unarranged, shared), projected)?;
         }
         backend.append_kv(scope, (layer, rope), batch, projected, cache)?;
         if let Some(extended) = &layer.extended
             && let Some(SharedKeys::Writes(channel)) = extended.shared
         {
             let [_, keys, values] = extended.columns();
-            backend.extended().copy_columns(
-                projected,
-                keys.start..values.end,
-                &mut channels[channel],
-            );
+            backend.copy_columns(projected, keys.start..values.end, &mut channels[channel]);
         }
         Ok(())
     }
@@ -97,7 +94,7 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         } = self;
         backend.attend(scope, (layer, cache), batch, projected, mixed)?;
         match layer.extended.as_ref().filter(|extended| extended.has_gate) {
-            Some(extended) => backend.extended().gate_heads(scope, extended, unarranged, mixed),
+            Some(extended) => backend.gate_heads(scope, extended, unarranged, mixed),
             None => Ok(()),
         }
     }
@@ -116,7 +113,7 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         }
         let Some(branch) = &weights.branch else { return Ok(()) };
         if let BranchWeights::Normalised([input, _, of_experts]) = branch {
-            norm_in_place(*backend, scope, of_experts, update, mixed)?;
+            backend.norm_in_place(scope, of_experts, update, mixed)?;
             backend.norm(scope, input, residual, normed)?;
         }
         backend.linear(scope, &weights.input.base, normed, projected)?;
@@ -125,10 +122,10 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         match branch {
             BranchWeights::Gated(gate) => {
                 backend.linear(scope, gate, normed, mixed)?;
-                backend.extended().gate_rows(scope, mixed, projected)?;
+                backend.gate_rows(scope, mixed, projected)?;
             }
             BranchWeights::Normalised([_, output, _]) => {
-                norm_in_place(*backend, scope, output, projected, mixed)?
+                backend.norm_in_place(scope, output, projected, mixed)?
             }
         }
         backend.add(scope, projected, update)
@@ -144,51 +141,34 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         let Self { backend, scope, buffers, weights, activation, .. } = self;
         let Buffers { residual, channels, normed, projected, mixed, update, .. } = buffers;
         if let Some(norm) = &weights.output_norm {
-            norm_in_place(*backend, scope, norm, update, normed)?;
+            backend.norm_in_place(scope, norm, update, normed)?;
         }
         backend.add(scope, update, residual)?;
         if let Some(embedding) = &weights.embedding {
             backend.linear(scope, &embedding.gate, residual, mixed)?;
-            backend.extended().concatenate([mixed, &channels[embedding.channel]], projected);
+            backend.concatenate([mixed, &channels[embedding.channel]], projected);
             backend.activate(scope, *activation, projected, mixed)?;
             backend.linear(scope, &embedding.projection, mixed, projected)?;
             backend.norm(scope, &embedding.norm, projected, normed)?;
             backend.add(scope, normed, residual)?;
         }
-        weights.scalar.map_or(Ok(()), |factor| backend.extended().scale(scope, factor, residual))
+        weights.scalar.map_or(Ok(()), |factor| backend.scale(scope, factor, residual))
     }
 
     /// Keeps only these rows of the residual stream, of the channels, and of what the token mixer has computed.
     pub(crate) fn keep_rows(&mut self, rows: &[usize]) {
-        let Buffers { residual, channels, projected, unarranged, mixed, update, .. } = self.buffers;
-        let mut keep = |buffer: &mut B::Buffer, spare: &mut B::Buffer| {
-            self.backend.gather(buffer, rows, spare);
-            swap(buffer, spare);
-        };
-        keep(residual, update);
-        if rows.is_empty() {
-            return;
-        }
+        let Buffers { residual, channels, projected, unarranged, mixed, .. } = self.buffers;
+        let mut kept = vec![residual];
         match &self.weights.attention {
             Some((layer, _)) => {
-                keep(projected, mixed);
-                layer.extended.iter().for_each(|_| keep(unarranged, mixed));
+                kept.push(projected);
+                kept.extend(layer.extended.map(|_| unarranged));
             }
-            None => keep(mixed, projected),
+            None => kept.push(mixed),
         }
-        let mut spare = B::Buffer::default();
-        channels.iter_mut().for_each(|channel| keep(channel, &mut spare));
+        kept.extend(channels);
+        self.backend.keep_rows(kept, rows);
     }
-}
-
-fn norm_in_place<B: Backend>(
-    backend: &mut B,
-    scope: &mut PoolScope<'_>,
-    norm: &NormWeights<B>,
-    x: &mut B::Buffer,
-    spare: &mut B::Buffer,
-) -> Result<(), Stopped> {
-    backend.norm(scope, norm, x, spare).map(|()| swap(x, spare))
 }
 
 /// Applies linear layers to all rows, and each adapter to the rows of the chunks that use it.

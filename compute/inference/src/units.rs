@@ -8,7 +8,7 @@ pub use crate::{
 };
 
 use crate::{
-    backend::{AdapterId, Backend, SequenceChunk, StateAccess},
+    backend::{AdapterId, Backend, ExtendedOperations, SequenceChunk, StateAccess},
     cpu::{CpuBackend, CpuBuffer},
     error::InferenceError,
     experts::{ExpertGate, MixtureScratch},
@@ -109,7 +109,7 @@ pub fn embed_per_layer(
     let [mut input, mut projected]: [CpuBuffer; 2] = Default::default();
     backend.write(x, plan.width(), &mut input);
     backend.linear(scope, &weights.projection, &input, &mut projected)?;
-    backend.extended().embed_per_layer(scope, &weights, &batch, &mut projected)?;
+    backend.embed_per_layer(scope, &weights, &batch, &mut projected)?;
     Ok(projected.values.to_vec())
 }
 
@@ -177,7 +177,7 @@ pub fn logits(
     backend.write(x, plan.width(), &mut input);
     backend.norm(scope, &head.norm, &input, &mut normed)?;
     backend.linear(scope, &head.linear, &normed, &mut logits)?;
-    head.cap.map_or(Ok(()), |cap| backend.extended().soft_cap(scope, cap, &mut logits))?;
+    head.cap.map_or(Ok(()), |cap| backend.soft_cap(scope, cap, &mut logits))?;
     Ok(backend.read([&logits])?[0].to_vec())
 }
 

@@ -246,7 +246,7 @@ impl Transformer {
     }
 
     /// Moves a model that has taken no step to a device. Its sequences may then have at most the
-    /// spec's number of tokens. A model with layers that GPUs lack stays on the CPU.
+    /// spec's number of tokens. A model with layers that GPUs cannot train stays on the CPU.
     ///
     /// # Errors
     /// Fails if the device fails or has too little memory.
@@ -265,7 +265,7 @@ impl Transformer {
     }
 
     fn without_activations(mut self, device: &ComputeDevice) -> Self {
-        let gpu = device.gpu().filter(|_| self.plan.decoder.runs_on_gpu());
+        let gpu = device.gpu().filter(|_| self.plan.decoder.trains_on_gpu());
         let model = gpu.map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
         self.gpu = model.map(Box::new);
         self.upload_weights();

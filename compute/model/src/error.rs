@@ -31,6 +31,11 @@ pub enum ModelLoadError {
     NotFinite(String),
     #[error("tensor `{HEAD_NAME}` differs from the embedding, although the model ties them")]
     Untied,
+    #[error(
+        "tensor `{0}` is quantised differently from the other experts of its layer, which GPUs do \
+         not support: run this model on the CPU"
+    )]
+    MixedExperts(String),
     #[error(transparent)]
     Device(#[from] DeviceError),
 }

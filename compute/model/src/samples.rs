@@ -1,4 +1,5 @@
-//! Tiny decoders that together have every kind of extended layer, with seeded weights, for tests.
+//! Tiny decoders that together have every kind of extended layer, with seeded weights, for tests and for a
+//! GPU's self-test.
 
 use crate::{
     expert_names,

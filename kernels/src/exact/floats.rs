@@ -24,7 +24,8 @@ impl Floats {
         Self { memory, start, length }
     }
 
-    /// Sets the buffer's length. The contents are then arbitrary.
+    /// Sets the buffer's length. A buffer that shrinks keeps its first values, and the contents of one that
+    /// grows are arbitrary.
     pub fn fit(&mut self, length: usize) -> &mut [f32] {
         if self.start + length > self.memory.len() {
             // Allocate some spare capacity, since batches differ a little in length.

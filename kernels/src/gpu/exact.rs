@@ -6,15 +6,19 @@
 mod arrays;
 mod attention;
 mod comparison;
+mod delta;
+mod gates;
 mod graphs;
 mod known_answers;
 mod launch_list;
 mod launch_queue;
+mod layer_answers;
 mod loaded;
 mod model_shapes;
 mod optimiser;
 mod product_answers;
 mod products;
+mod routing;
 mod rows;
 mod sampling;
 mod self_test;
@@ -29,9 +33,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub use arrays::{DeviceArray, DeviceMatrix};
 pub use attention::{AttentionScratch, BatchSequence, DeviceAttention, DeviceBatch};
+pub use delta::{DeviceDeltaNet, DeviceStates, RecurrentSequence, StateSlots};
+pub use gates::UnarrangedHeads;
 pub use loaded::DeviceError;
 pub use optimiser::{DeviceParameters, ExampleDither};
 pub use products::{DeviceProduct, ProductOutput};
+pub use routing::DeviceRoutes;
 pub use rows::DeviceNorm;
 pub use stream::GpuStream;
 pub use variants::{

@@ -30,7 +30,9 @@ const MEMWALK: Source = source!("memwalk");
 const PEAK: Source = source!("peak");
 /// The operators of language models, which need nothing newer than Turing.
 pub(super) const EXACT: &str = include_str!("../../ptx/exact.sm_75.ptx");
-/// The tuned variants of their matrix products.
+/// The operators of mixtures of experts and of extended layers.
+pub(super) const LAYERS: &str = include_str!("../../ptx/layers.sm_75.ptx");
+/// The tuned variants of the matrix products.
 const PRODUCTS: Source = source!("products");
 
 /// Returns the tuned products for a device with this compute capability.
@@ -150,7 +152,8 @@ mod tests {
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
         // The conversion of a half to f32 is exact.
-        let code = [super::EXACT, super::PRODUCTS.turing, super::PRODUCTS.ampere].concat();
+        let code =
+            [super::EXACT, super::LAYERS, super::PRODUCTS.turing, super::PRODUCTS.ampere].concat();
         let code = &code.replace("cvt.f32.f16", "");
         let marks = [".ftz", ".approx", ".full", ".f64", ".f16", "atom.global.add.f32"];
         assert_eq!(marks.into_iter().find(|mark| code.contains(mark)), None);
@@ -188,7 +191,9 @@ mod tests {
         let both = modules.into_iter().flat_map(|(name, source)| {
             [(name, source.turing, "sm_75"), (name, source.ampere, "sm_80")]
         });
-        for (name, code, target) in both.chain([("exact", super::EXACT, "sm_75")]) {
+        for (name, code, target) in
+            both.chain([("exact", super::EXACT, "sm_75"), ("layers", super::LAYERS, "sm_75")])
+        {
             let head: Vec<&str> = code.lines().take(3).collect();
             let expected = format!("// source {}", source_hash(&directory, name));
             assert_eq!(head[0], expected, "{name} has changed: run kernels/cuda/build.sh");

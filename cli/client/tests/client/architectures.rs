@@ -127,13 +127,13 @@ fn older_workers_and_clusters_refuse_a_new_architecture_before_any_upload() {
 }
 
 #[test]
-fn gpus_are_rented_only_for_the_layers_that_they_can_compute() {
+fn gpus_are_rented_only_for_the_layers_that_they_can_train() {
     let only_gpus = FakeCluster::with(gpus());
     assert_eq!(planned_machines(&only_gpus, &nested()), ["eve-1", "fay-1"]);
     assert_refused(
         plan(&only_gpus, &hybrid()),
         "no_machines",
-        "GPUs cannot compute this model's architecture, so the job needs machines with `device == \
+        "GPUs cannot train this model's architecture, so the job needs machines with `device == \
          \"cpu\"`; none of the 2 offered machines qualifies: see `matrixai market list`, or train \
          on this machine with --here",
     );

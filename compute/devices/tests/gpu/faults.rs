@@ -15,7 +15,7 @@ use std::{
 #[test]
 fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
     let Some(driver) = driver() else { return };
-    assert_eq!(ExactGpu::kernels().count(), 35);
+    assert_eq!(ExactGpu::kernels().count(), 50);
     for fault in
         ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()])
     {

@@ -6,6 +6,8 @@ mod agreement;
 mod attention;
 mod faults;
 mod graphs;
+mod layer_kernels;
+mod layers;
 mod objectives;
 mod precision;
 mod products;

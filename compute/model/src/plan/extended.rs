@@ -206,6 +206,14 @@ impl PerLayerEmbedding {
         [self.table, self.projection.weight, self.norm.weight]
     }
 
+    /// Returns the factors of a token's projection, of its row of the table and of their sum, for
+    /// embeddings of this width.
+    #[must_use]
+    pub fn scales(&self, width: usize) -> [f32; 3] {
+        let of_projection = 1.0 / (self.projection.inputs as f32).sqrt();
+        [of_projection, (width as f32).sqrt(), std::f32::consts::FRAC_1_SQRT_2]
+    }
+
     /// Turns a token's projection into the embeddings of all layers, given its row of the table and the
     /// norm's factors. The row is overwritten.
     pub fn combine(
@@ -216,8 +224,9 @@ impl PerLayerEmbedding {
         factors: &[f32],
     ) {
         let width = factors.len();
-        simd.scale(projected, 1.0 / (self.projection.inputs as f32).sqrt());
-        simd.scale(row, (width as f32).sqrt());
+        let [of_projection, of_row, of_sum] = self.scales(width);
+        simd.scale(projected, of_projection);
+        simd.scale(row, of_row);
         let mut scratch = vec![0.0; 2 * width];
         let (input, unit) = scratch.split_at_mut(width);
         for layer in projected.chunks_exact_mut(width) {
@@ -225,7 +234,7 @@ impl PerLayerEmbedding {
             simd.norm(input, factors, false, self.norm.epsilon, unit, layer);
         }
         simd.add(projected, row);
-        simd.scale(projected, std::f32::consts::FRAC_1_SQRT_2);
+        simd.scale(projected, of_sum);
     }
 }
 

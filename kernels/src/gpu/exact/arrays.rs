@@ -87,6 +87,12 @@ impl<T> DeviceArray<T> {
         self.slice(0..self.length, columns)
     }
 
+    /// Views the array as a single row.
+    #[must_use]
+    pub fn row(&self) -> DeviceMatrix<'_, T> {
+        self.matrix(self.length)
+    }
+
     /// Views a range of the array as whole rows of `columns` elements.
     #[must_use]
     pub fn slice(&self, range: Range<usize>, columns: usize) -> DeviceMatrix<'_, T> {

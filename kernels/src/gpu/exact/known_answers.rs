@@ -7,6 +7,7 @@ use matrixai_protocol::philox::Draw;
 
 use super::arrays::{DeviceArray, DeviceMatrix};
 use super::attention::{AttentionScratch, BatchSequence, DeviceAttention, DeviceBatch};
+use super::layer_answers::{self, LayerOperands, SharedOperands};
 use super::loaded::DeviceError;
 use super::optimiser::{DeviceParameters, ExampleDither};
 use super::products::{DeviceProduct, ProductOutput};
@@ -44,6 +45,9 @@ const CASES: &[Case] = &[
     ("the optimiser", optimiser, 0x2c97_1ea1),
     ("subnormal numbers", subnormals, 0xbbab_d9c1),
     ("checksums", checksums, 0x402a_35a1),
+    ("the gates of extended layers", gates, 0x90de_f947),
+    ("the routing of experts", experts, 0x2246_55a4),
+    ("Gated DeltaNet", delta_nets, 0x7283_9473),
 ];
 
 #[derive(Debug)]
@@ -66,6 +70,7 @@ struct Operands {
     batches: [DeviceBatch; 4],
     scratch: AttentionScratch,
     parameters: DeviceParameters,
+    layers: LayerOperands,
 }
 
 impl KnownAnswers {
@@ -109,6 +114,7 @@ impl KnownAnswers {
             batches,
             scratch: AttentionScratch::default(),
             parameters: on.parameters([INPUTS - 37, 37]),
+            layers: LayerOperands::new(&on, &inputs),
             on,
         };
         Self { operands, digests }
@@ -353,5 +359,21 @@ fn optimiser(of: &mut Operands, record: &dyn Fn(&Operands)) {
     }
     [weights, first, second, levels].into_iter().for_each(|array| include(of, array));
     include(of, sums);
+    record(of);
+}
+
+fn gates(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    let shared = SharedOperands { on: &of.on, inputs: &of.inputs, work: &of.work };
+    layer_answers::apply_gates(shared, &of.batches[0]);
+    record(of);
+}
+
+fn experts(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    of.layers.mix_experts(SharedOperands { on: &of.on, inputs: &of.inputs, work: &of.work });
+    record(of);
+}
+
+fn delta_nets(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    of.layers.run_delta_nets(SharedOperands { on: &of.on, inputs: &of.inputs, work: &of.work });
     record(of);
 }

@@ -10,11 +10,11 @@ use crate::cuda::module::Module;
 use super::launch_queue::LaunchQueues;
 use super::sampling::{DeviceVariants, Rejection};
 use super::variants::{ChoiceReason, GPU_KERNELS_ENV, PerKernel, VariantChoice};
-use crate::gpu::module::{EXACT, tuned_products};
+use crate::gpu::module::{EXACT, LAYERS, tuned_products};
 use crate::gpu::{DriverError, device::Device};
 
 /// The modules without which a device is useless.
-const REQUIRED_MODULES: [&str; 1] = [EXACT];
+const REQUIRED_MODULES: [&str; 2] = [EXACT, LAYERS];
 
 /// The reason why a GPU cannot compute for a model.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

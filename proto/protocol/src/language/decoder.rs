@@ -242,10 +242,10 @@ impl Decoder {
         *self.features.extensions != DecoderExtensions { nested, ..Default::default() }
     }
 
-    /// Returns whether GPUs have kernels for all layers. A worker with a GPU computes any other model on
-    /// its CPU.
+    /// Returns whether GPUs have the backward passes of all layers. A worker with a GPU trains any other
+    /// model on its CPU.
     #[must_use]
-    pub fn runs_on_gpu(&self) -> bool {
+    pub fn trains_on_gpu(&self) -> bool {
         self.features.experts.is_none() && !self.has_extended_layers()
     }
 

@@ -27,7 +27,7 @@ pub struct WorkerNeeds {
     pub has_buyer_rewards: bool,
     /// Whether the decoder has extensions, which workers before rules version 7 cannot read.
     pub has_extended_model: bool,
-    /// Whether GPUs lack kernels for the decoder. A machine that is measured as its GPU would compute it on
+    /// Whether GPUs cannot train the decoder. A machine that is measured as its GPU would train it on
     /// its CPU, and would miss the deadlines that follow from its measured speed.
     pub is_cpu_only: bool,
 }
@@ -51,14 +51,14 @@ impl TrainingSpec {
             older_worker_bytes,
             has_buyer_rewards,
             has_extended_model,
-            is_cpu_only: !language.decoder.runs_on_gpu(),
+            is_cpu_only: !language.decoder.trains_on_gpu(),
         })
     }
 }
 
 impl WorkerNeeds {
     /// Returns the condition that excludes the workers that lack the job's model or options, the older
-    /// ones for which `memory_bytes` is not enough, and GPUs that cannot compute the model.
+    /// ones for which `memory_bytes` is not enough, and GPUs that cannot train the model.
     #[must_use]
     pub fn condition(self) -> Option<String> {
         let queries = [

@@ -230,7 +230,7 @@ impl Requirement {
                 format!("the job needs workers of a version that supports this model; {too_few}")
             }
             Self::Cpu => format!(
-                "GPUs cannot compute this model's architecture, so the job needs machines with \
+                "GPUs cannot train this model's architecture, so the job needs machines with \
                  `{CPU_QUERY}`; {too_few}"
             ),
             Self::Version(condition) => format!(
