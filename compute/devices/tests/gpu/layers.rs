@@ -385,9 +385,10 @@ fn no_step_allocates_and_decoding_replays_one_graph_whatever_the_routes() {
     {
         let trial = Trial { has_adapter: true, lengths: vec![4, 1], ..sample(name) };
         let (mut engine, mut step) = (trial.engine(&device, 2).unwrap(), 0);
-        // The last request scores its prompt, and is decoded alone from step 2 on.
+        // The last request scores its prompt, and is decoded alone from step 2 on. That step may compare
+        // the variants of its new products, and the next one is launched directly.
         engine
-            .submit(GenerationRequest { scores_prompt: true, ..greedy(tokens(5, 7), 6) })
+            .submit(GenerationRequest { scores_prompt: true, ..greedy(tokens(5, 7), 7) })
             .unwrap();
         while !engine.is_idle() {
             let before = driver.traffic().unwrap();
@@ -400,10 +401,10 @@ fn no_step_allocates_and_decoding_replays_one_graph_whatever_the_routes() {
                 after.node_updates - before.node_updates,
             ];
             let is_replayed = matches!(found, [1, 1..=3, 0]);
-            assert!(step < 3 || is_replayed, "{name}, step {step}: {found:?}");
+            assert!(step < 4 || is_replayed, "{name}, step {step}: {found:?}");
             step += 1;
         }
-        assert_eq!(step, 6);
+        assert_eq!(step, 7);
     }
 }
 
