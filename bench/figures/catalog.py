@@ -27,6 +27,7 @@ PEAK = "python3 bench/memory.py peak $MATRIXAI"
 SPEED_EXAMPLE = "cargo build --release -p matrixai-inference --example speed"
 FAMILIES = {"gemma3-4b": "Gemma 3 4B", "ministral3-3b": "Ministral 3 3B", "qwen3-vl-2b": "Qwen3-VL-2B", "qwen3.5-0.8b": "Qwen3.5-0.8B",
             "qwen3.5-35b-a3b": "Qwen3.5-35B-A3B", "gemma4-e2b": "Gemma 4 E2B", "gemma4-26b-a4b": "Gemma 4 26B-A4B", "gpt-oss-20b": "gpt-oss-20b"}
+GPU_FORMATS = {"Q4_0": "Q4_0", "Q4K": "Q4_K", "Q6K": "Q6_K", "Q8_0": "Q8_0", "Bf16": "BF16"}
 VM_RUNNER = "cargo build --release -p matrixai-vm --example measure"
 
 
@@ -54,6 +55,15 @@ def gguf(output: Output, file_format: str) -> dict[str, dict[str, float]]:
 def prefill_ratio(output: Output, file_format: str) -> float:
     """Compares one format's prefill with that of the format in which llama.cpp is fastest."""
     return float(gguf(output, file_format)["prefill"]["matrixai"] / max(one["prefill"]["llama.cpp"] for one in output.objects()))
+
+
+def gpu_instructions(text: str, work: str, weights: str, at_most: float) -> Figure:
+    return Figure(f"{work}-{weights}".lower(), f"{text}, {GPU_FORMATS[weights]}", lambda o: o.where(work=work, format=weights)["instructions"], digits=2,
+                  at_most=at_most, note=lambda o: f"baseline: {o.where(work=work, format=weights)['baseline_instructions']:.1f}")
+
+
+def inner_loop(text: str, kernel: str) -> Figure:
+    return Figure(kernel, f"Inner loop of {text}", lambda o: span(o.column(rf"sm_\d+ \| exact_{kernel}", 6)), digits=2)
 
 
 def family_figures(family: str, model: str) -> list[Figure]:
@@ -451,6 +461,28 @@ BENCHMARKS = [
         Figure("igemm", "`igemm` relative to oneDNN", lambda o: gemm_ratios(o, "igemm"), digits=2, at_least=1),
         Figure("fgemm", "`fgemm` with FMA relative to OpenBLAS", lambda o: gemm_ratios(o, "fgemm fma=1"), digits=2, at_least=0.7),
     ]),
+
+    Benchmark("gpu-counts", "gpu-kernels",
+              "env MATRIXAI_TEST_8B_SHAPES=1 cargo test -p matrixai-kernels -p matrixai-devices --test gpu counts::",
+              ("kernels", "compute/inference", "compute/devices/tests/gpu/counts.rs"), [
+        *(gpu_instructions("Instructions per multiply-add in decoding", "Decoding", weights, 3) for weights in GPU_FORMATS),
+        *(gpu_instructions("The same in a prefill of 512 tokens", "Prefill", weights, 0.45 if weights == "Q6K" else 0.3) for weights in GPU_FORMATS if weights != "Bf16"),
+        gpu_instructions("The same in the forward pass of `int8` training", "Int8Forward", "Bf16", 0.3),
+        *(gpu_instructions("The same in its backward pass", "Int8Backward", weights, 0.3) for weights in ("Bf16", "Q4K")),
+        Figure("differences", "Results of these products that differ from the CPU's, in both variants", lambda o: sum(one.get("differences", 0) for one in o.objects()),
+               at_most=0, note=lambda o: f"of {sum(one.get('results', 0) for one in o.objects()):,}"),
+        Figure("sectors", "Bytes of the sectors that a token reads, relative to the weights and the KV cache", itemgetter("sector_ratio"), digits=2, at_most=1.15),
+        Figure("launches", "Launches by the host for a token", itemgetter("host_launches"), at_most=3,
+               note=lambda o: f"{o['kernels']} kernels, {o['node_updates']} updated nodes"),
+    ]),
+    Benchmark("gpu-machine-code", "gpu-kernels", "env 'CUDA_ARCHITECTURES=75 86 120' kernels/cuda/build.sh products", ("kernels/cuda",), [
+        Figure("spills", "Bytes of registers that the tuned products spill", lambda o: sum(o.column(r"sm_\d+", 3)), at_most=0),
+        Figure("warps", "Resident warps on each multiprocessor in decoding", lambda o: span(o.column(r"sm_\d+ \| exact_vector_\w+", 5)), at_least=16),
+        *(inner_loop(f"decoding, {name}", f"vector_{name.lower()}") for name in GPU_FORMATS.values()),
+        inner_loop("a prefill, Q4_0 and Q4_K", "tensor_wide_offset"),
+        inner_loop("a prefill, Q6_K", "tensor_wide_halves"),
+        inner_loop("a prefill, Q8_0, and of `int8` training", "tensor_wide_signed"),
+    ], reports_misses=True),
 
     Benchmark("speeds", "cheating-and-verification", "speeds --binary $MATRIXAI", (*STATE, "worker/src", "kernels"), [
         Figure("error", "Error of the measured speeds of machines", lambda o: 100 * o["error"], "%", at_most=15),
