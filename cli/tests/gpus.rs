@@ -1,5 +1,5 @@
 //! Workers and commands whose language models run on a GPU give the CPU's results, and a GPU that
-//! fails costs its owner nothing. The GPU is a mock, which runs the kernels' own source on the CPU.
+//! fails costs its owner nothing. The GPU is a mock, which interprets the shipped PTX on the CPU.
 #![allow(clippy::unwrap_used)]
 
 mod experts;

@@ -1,5 +1,5 @@
 //! End-to-end tests of the GPU code on machines without a GPU. cust runs on the mock driver, which
-//! executes the kernels' own source on the CPU. The expected results come from the reference, which
+//! interprets the shipped PTX on the CPU. The expected results come from the reference, which
 //! the mock does not use.
 #![allow(clippy::unwrap_used)]
 
