@@ -15,14 +15,10 @@
 // A chunk holds 8 bytes of each row, with their words alternating. Chunk c of the eight chunks of
 // pair p is swizzled to position c ^ (p % 2), also to avoid bank conflicts.
 #pragma once
-#ifdef __CUDACC__
 #include <stdint.h>
 #define KERNEL extern "C" __global__
 // Declares the thread block's dynamic shared memory.
 #define SHARED(TYPE, NAME) extern __shared__ TYPE NAME[]
-#else
-#include "host/shim.h"
-#endif
 
 typedef uint32_t u32;
 typedef uint64_t u64;

@@ -1,8 +1,7 @@
 // The operators of language models, bit-identical to their definition (protocol.md §2.9 to §2.11).
 //
-// nvcc fuses `a * b + c` by default and the mock's compiler does not, so the mock alone would
-// prove nothing. All arithmetic therefore goes through `Real`, whose operators specify their
-// rounding, and a test scans the PTX for any instruction that does not.
+// nvcc fuses `a * b + c` by default. All arithmetic therefore goes through `Real`, whose operators
+// specify their rounding, and a test scans the PTX for any instruction that does not.
 //
 // The definition fixes the order of every sum, so threads divide the outputs and never a chain.
 // Tensor cores cannot multiply floats here, because they do not specify their rounding.

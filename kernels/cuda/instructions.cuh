@@ -1,8 +1,6 @@
-// Inline PTX for the instructions that CUDA C++ has no function for. The mock driver has its own
-// versions in `host/shim.h`, written from the PTX manual's description of their operands.
+// Inline PTX for the instructions that CUDA C++ has no function for.
 #pragma once
 #include "common.cuh"
-#ifdef __CUDACC__
 
 // Computes c += a * b for int8 matrices of 8 x 16 and 16 x 8 that are distributed over a
 // warp. Without `.satfinite`, the sums are exact.
@@ -29,11 +27,7 @@ __device__ __forceinline__ void copy_commit() { asm volatile("cp.async.commit_gr
 
 // Waits until at most PENDING of this thread's copy groups are in flight.
 template <int PENDING> __device__ __forceinline__ void copy_wait() { asm volatile("cp.async.wait_group %0;" ::"n"(PENDING) : "memory"); }
-#endif
-
-#endif
-
-#if __CUDA_ARCH__ < 800
+#else
 // Turing has only the small instruction, so the large one is composed from it. Their
 // operand layouts match.
 __device__ __forceinline__ void mma_m16n8k32(int (&c)[4], uint4 a, u32 b0, u32 b1) {

@@ -3,10 +3,8 @@
 #pragma once
 
 #define INLINE __device__ __forceinline__
-#ifdef __CUDACC__
-// Declares the static shared memory of a kernel, which may have only one such declaration.
+// Declares static shared memory.
 #define BLOCK_SHARED(TYPE, NAME) __shared__ TYPE NAME
-#endif
 
 // Every kernel runs in blocks of this many threads.
 constexpr u32 THREADS = 256;

@@ -17,7 +17,7 @@ template <u32 TOKENS> struct FloatVectorMemory {
 // Extends a chain by one weight, of which a word holds two unless they are in f32.
 template <Format FORMAT> INLINE Real add_term(Real chain, Real x, u32 word, u32 half) {
     if (FORMAT == F16) return fused(x, convert_half(word >> 16 * half), chain);
-    return fused(x, from_bits(FORMAT == F32 ? word : half ? word & 0xffff0000 : word << 16), chain);
+    return fused(x, FORMAT == F32 ? from_bits(word) : widen_bfloat(word, half), chain);
 }
 
 template <Format FORMAT, u32 TOKENS> INLINE void multiply_float_vector(FloatVectorMemory<TOKENS> &memory, const Projection &p) {

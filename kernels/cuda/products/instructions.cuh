@@ -24,6 +24,15 @@ INLINE Real convert_half(u32 half) {
     return value;
 }
 
+// Widens the low or the high BF16 number of a word. The result goes straight to a float register,
+// whereas CUDA C++ would add a move to the PTX, which the assembler then has to remove.
+INLINE Real widen_bfloat(u32 word, bool is_high) {
+    float value;
+    if (is_high) asm("and.b32 %0, %1, 0xffff0000;" : "=f"(value) : "r"(word));
+    else asm("shl.b32 %0, %1, 16;" : "=f"(value) : "r"(word));
+    return value;
+}
+
 // Loads four fragments from shared memory. Lane 8 i + r gives the address of row r of fragment i.
 INLINE void load_fragments(u32 (&to)[4], const void *row) {
     asm volatile("ldmatrix.sync.aligned.m8n8.x4.shared.b16 {%0, %1, %2, %3}, [%4];"

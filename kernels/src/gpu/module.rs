@@ -147,8 +147,8 @@ mod tests {
         hash.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode, which the
-    /// mock driver would never reveal.
+    /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode. The mock
+    /// driver refuses those too, but only in the kernels that a test launches.
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
         // The conversion of a half to f32 is exact.
