@@ -8,8 +8,8 @@ use crate::{
     hardware::{self, VisibleGpus},
 };
 use matrixai_devices::{
-    ComputeDevice, DeviceChoice, ExactGpu, SelectionError, VariantChoice, measure_int8_speedup,
-    visible_gpus,
+    ComputeDevice, DeviceChoice, ExactGpu, SelectionError, TunedKernel, Variant, VariantChoice,
+    measure_int8_speedup, visible_gpus,
 };
 use matrixai_kernels::gpu::{ComputeMode, GpuDescription, Gpus};
 use matrixai_protocol::language::Int8Speedup;
@@ -29,10 +29,10 @@ pub(crate) struct Devices {
     pub(crate) own: Vec<GpuDescription>,
     /// The GPUs that tasks may use, numbered as `nvidia-smi` does.
     pub(crate) task_gpus: Vec<u32>,
-    /// The speeds in int8 that were measured at the start. That of the CPU applies once the GPU of
-    /// language models has been withdrawn.
+    /// The CPU's speed in int8, which also applies once the GPU of language models has been withdrawn.
     cpu_int8_speedup: Option<Int8Speedup>,
-    gpu_int8_speedup: Option<Int8Speedup>,
+    /// The GPU's speed, with the variant of the products in int8 that was measured.
+    gpu_int8_speedup: Option<(Int8Speedup, Variant)>,
 }
 
 impl Devices {
@@ -41,9 +41,9 @@ impl Devices {
     pub(crate) fn open(config: &Config) -> Result<Self, SelectionError> {
         let mut devices = Self::open_gpus(config)?;
         devices.cpu_int8_speedup = measure_int8_speedup(&ComputeDevice::Cpu);
-        if devices.gpu().is_some() {
-            devices.gpu_int8_speedup = measure_int8_speedup(&devices.models);
-        }
+        devices.gpu_int8_speedup = devices
+            .gpu()
+            .and_then(|gpu| Some((measure_int8_speedup(&devices.models)?, int8_variant(gpu))));
         let (device, percent) = (devices.for_models(), devices.int8_speed_percent());
         tracing::info!(%device, percent, "measured the speed of products in int8 relative to f32");
         Ok(devices)
@@ -143,9 +143,12 @@ impl Devices {
     }
 
     /// Returns the speed in int8 of the device on which a model is loaded now, as a percentage of its
-    /// speed in f32, or 0 if the measurement has failed.
+    /// speed in f32, or 0 if it is unknown. Plans then assume the speed of a GPU's baseline kernels.
     pub(crate) fn int8_speed_percent(&self) -> u32 {
-        let speedup = self.gpu().map_or(self.cpu_int8_speedup, |_| self.gpu_int8_speedup);
+        let speedup = self.gpu().map_or(self.cpu_int8_speedup, |gpu| {
+            let (speedup, measured) = self.gpu_int8_speedup?;
+            (measured == int8_variant(gpu)).then_some(speedup)
+        });
         speedup.map_or(0, Int8Speedup::percent)
     }
 
@@ -156,14 +159,14 @@ impl Devices {
         hardware::free_bytes().min(of_gpu.unwrap_or(u64::MAX))
     }
 
-    /// Checks the GPU of language models regularly. The receiver changes once, when that GPU has
-    /// been withdrawn.
+    /// Checks the GPU of language models regularly. The receiver changes when that GPU falls back
+    /// to a baseline kernel or has been withdrawn, after which the worker declares its features again.
     pub(crate) fn monitor(self: &Arc<Self>) -> watch::Receiver<()> {
         let ((sender, receiver), devices) = (watch::channel(()), Arc::clone(self));
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => return,
-                () = devices.log_fallbacks() => {}
+                () = devices.report_fallbacks(&sender) => {}
                 () = devices.until_withdrawn() => sender.send_replace(()),
             }
             sender.closed().await;
@@ -171,14 +174,15 @@ impl Devices {
         receiver
     }
 
-    /// Logs each tuned kernel that the GPU gives up. This never returns.
-    async fn log_fallbacks(&self) {
+    /// Logs and announces each tuned kernel that the GPU gives up. This never returns.
+    async fn report_fallbacks(&self, changes: &watch::Sender<()>) {
         let Some(gpu) = self.models.gpu() else { return std::future::pending().await };
         let mut known = gpu.variants();
         loop {
             let now = gpu.variants_changed(&known).await;
             now.iter().filter(|choice| !known.contains(choice)).for_each(log_variant);
             known = now;
+            changes.send_replace(());
         }
     }
 
@@ -196,6 +200,11 @@ impl Devices {
             restarts; language models now run on the CPU");
         self.drilling.withdraw(gpu.ordinal());
     }
+}
+
+fn int8_variant(gpu: &ExactGpu) -> Variant {
+    let choice = gpu.variants().into_iter().find(|choice| choice.kernel == TunedKernel::Int8);
+    choice.map_or(Variant::Baseline, |choice| choice.variant())
 }
 
 fn log_variant(choice: &VariantChoice) {

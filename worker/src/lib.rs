@@ -254,7 +254,7 @@ async fn run_worker(
         false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
     let devices = Arc::new(Devices::open(&config)?);
-    let (gpus, mut withdrawals) = (Arc::clone(&devices.drilling), devices.monitor());
+    let (gpus, mut device_changes) = (Arc::clone(&devices.drilling), devices.monitor());
     let kernels = tested_kernels(&gpus, devices.gpu().is_some());
     identity::create_private_dir(&data.join("journal"))?;
     let (journal, mut journal_closed) = Journal::open(&data.join("journal"))?;
@@ -507,7 +507,7 @@ async fn run_worker(
                     tokio::select! {
                         welcome = welcomes.changed() => welcome.is_ok(),
                         probed = capabilities.changed() => probed.is_ok(),
-                        withdrawn = withdrawals.changed() => withdrawn.is_ok(),
+                        changed = device_changes.changed() => changed.is_ok(),
                         change = availability::next_status(&mut status) => change.is_some(),
                     }
                 };

@@ -66,6 +66,13 @@ fn assert_uses_tensor_cores(cluster: &Cluster) {
     for kernel in ["tensor_cores", "int8"] {
         assert!(has_logged(cluster, &["has chosen a kernel", kernel, "correct and faster"]));
     }
+    assert!(declares_int8_speed(cluster));
+}
+
+fn declares_int8_speed(cluster: &Cluster) -> bool {
+    let query = "device == \"cuda\" && defined(int8_speedup)";
+    let found = cluster.run(&["market", "list", "--where", query]).to_string();
+    found.contains(&cluster.workers[0].text("machine"))
 }
 
 /// Asserts that the worker has given up its tensor cores for this reason, and has kept its GPU.
@@ -74,6 +81,7 @@ fn assert_fell_back(cluster: &Cluster, gpu: &str, reason: &str) {
     assert!(has_logged(cluster, &[FALLBACK, "tensor_cores"]));
     assert!(is_gpu_machine(cluster, gpu) && !has_logged(cluster, &["is withdrawn"]));
     assert_ne!(status(cluster, gpu), "suspended");
+    cluster.until("the speed in int8 is retracted", |cluster| !declares_int8_speed(cluster));
     cluster.assert_conserved();
 }
 

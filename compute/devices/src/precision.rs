@@ -123,7 +123,8 @@ fn time_on_gpu(
     gpu: &ExactGpu,
     ProductShape { tokens, width }: ProductShape,
 ) -> Option<ProductTimes> {
-    let (stream, bytes) = (gpu.stream(), BF16_ONE.repeat(width * width));
+    // The results are discarded, and a comparison with the baseline would only distort the times.
+    let (stream, bytes) = (gpu.without_comparisons().stream(), BF16_ONE.repeat(width * width));
     let weights = stream.weights(&StoredMatrix::new(WeightFormat::Bf16, &bytes, width));
     let [x, out] = [(); 2].map(|()| stream.zeros::<f32>(tokens * width));
     stream.fill(&x, 1.0_f32.to_bits());

@@ -12,8 +12,8 @@ use matrixai_protocol::{
 
 /// The speedup of a whole training below which int8 is not worth its different weights.
 const WORTHWHILE_GAIN: f64 = 1.15;
-/// The speedups that are assumed for a worker that declares none. The GPU kernels of such a worker
-/// execute twice as many instructions in int8 as in f32.
+/// The speedups that are assumed for a worker that declares none. Such a worker's GPU uses the baseline
+/// kernels, which execute twice as many instructions in int8 as in f32.
 const DEFAULT_WITH_VNNI: f64 = 2.0;
 const DEFAULT_WITHOUT_VNNI: f64 = 1.0;
 const DEFAULT_ON_GPU: f64 = 0.5;
