@@ -15,8 +15,8 @@ use matrixai_kernels::{
 use matrixai_protocol::language::{Int8Speedup, Precision};
 use std::time::{Duration, Instant};
 
-/// The product on a CPU, which takes about 2 ms on one core.
-const CPU_SHAPE: ProductShape = ProductShape { tokens: 128, width: 384 };
+/// The product on a CPU, which takes 1 to 3 ms on one core. A smaller one understates the gain.
+const CPU_SHAPE: ProductShape = ProductShape { tokens: 128, width: 512 };
 /// The products on a GPU. A larger one is tried while the previous one is too short to be timed.
 /// The largest has the size of an 8B model's layers, and needs about 120 MB of memory.
 const GPU_SHAPES: [ProductShape; 5] = [
