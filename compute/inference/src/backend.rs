@@ -293,6 +293,18 @@ pub(crate) trait Backend: ExtendedOperations<Self> + Debug + Send + Sized {
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
 
+    /// Computes `x += update`, and normalises the sum into `out`.
+    fn add_and_norm(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        (update, x): (&Self::Buffer, &mut Self::Buffer),
+        out: &mut Self::Buffer,
+    ) -> Result<(), Stopped> {
+        self.add(scope, update, x)?;
+        self.norm(scope, weights, x, out)
+    }
+
     /// Applies the head norms and RoPE to the queries and keys in place, and appends the keys and
     /// values to the KV cache. Each row of `qkv` holds the queries, the keys and the values.
     fn append_kv(

@@ -87,6 +87,12 @@ impl CudaBackend {
     fn load_rows(&mut self, rows: &[usize]) {
         self.on.upload(&Vec::from_iter(rows.iter().map(|row| *row as u32)), &mut self.rows);
     }
+
+    /// Notices a cancellation or a failure. Every sublayer ends with an addition, which is often enough.
+    fn poll(&self, scope: &mut PoolScope<'_>) -> Result<(), Stopped> {
+        scope.tick()?;
+        self.on.failure().map_or(Ok(()), |_| Err(Stopped))
+    }
 }
 
 impl Backend for CudaBackend {
@@ -340,9 +346,20 @@ impl Backend for CudaBackend {
         out: &mut CudaBuffer,
     ) -> Result<(), Stopped> {
         self.on.add(x.matrix(), out.matrix());
-        // Every sublayer ends here, which is often enough to notice a cancellation.
-        scope.tick()?;
-        self.on.failure().map_or(Ok(()), |_| Err(Stopped))
+        self.poll(scope)
+    }
+
+    fn add_and_norm(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        (update, x): (&CudaBuffer, &mut CudaBuffer),
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        let out = self.reshape(out, x.rows(), x.columns());
+        self.on.add_and_norm(&device_norm(weights), [update.matrix(), x, out]);
+        self.poll(scope)
     }
 
     fn append_kv(

@@ -247,7 +247,11 @@ impl<B: Backend> Network<B> {
         let last =
             sublayers.iter().rposition(|sublayer| sublayer.fills_cache).filter(|_| drops_rows);
         let mut batch = batch;
+        if let Some(first) = sublayers.first() {
+            backend.norm(scope, &first.norm, &buffers.residual, &mut buffers.normed)?;
+        }
         for (index, weights) in sublayers.iter().enumerate() {
+            let next = sublayers.get(index + 1).map(|next| &next.norm);
             let mut pass = SublayerPass {
                 backend,
                 scope,
@@ -264,7 +268,7 @@ impl<B: Backend> Network<B> {
                 pass.backend.delta_net(pass.scope, (layer, cache), batch, projected, mixed)?;
             } else {
                 pass.feed_forward()?;
-                pass.finish()?;
+                pass.finish(next)?;
                 continue;
             }
             if last == Some(index) {
@@ -278,7 +282,7 @@ impl<B: Backend> Network<B> {
             }
             weights.attention.iter().try_for_each(|(layer, _)| pass.attend(layer, cache))?;
             pass.project_output()?;
-            pass.finish()?;
+            pass.finish(next)?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The steps of one sublayer's forward pass, on any back end.
 
 use crate::{
-    backend::{AttentionLayer, Backend, SequenceChunk},
+    backend::{AttentionLayer, Backend, NormWeights, SequenceChunk},
     layers::{AdaptedLinear, BranchWeights, SublayerWeights},
 };
 use matrixai_kernels::{
@@ -41,10 +41,9 @@ pub(crate) struct SublayerPass<'a, 's, B: Backend> {
 }
 
 impl<B: Backend> SublayerPass<'_, '_, B> {
-    /// Normalises the residual stream, and applies the input projections unless the sublayer is a mixture.
+    /// Applies the input projections to the normalised residual stream, unless the sublayer is a mixture.
     pub(crate) fn begin(&mut self) -> Result<(), Stopped> {
         let Self { backend, scope, buffers, weights, batch, .. } = self;
-        backend.norm(scope, &weights.norm, &buffers.residual, &mut buffers.normed)?;
         if weights.is_mixture {
             return Ok(());
         }
@@ -136,12 +135,16 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
         linear(*backend, scope, &weights.output, batch, &buffers.mixed, &mut buffers.update)
     }
 
-    /// Adds the sublayer's output to the residual stream, and ends the layer.
-    pub(crate) fn finish(&mut self) -> Result<(), Stopped> {
+    /// Adds the sublayer's output to the residual stream, and ends the layer. It then applies the norm of
+    /// the `next` sublayer, which a GPU computes in the same kernel as the addition.
+    pub(crate) fn finish(&mut self, next: Option<&NormWeights<B>>) -> Result<(), Stopped> {
         let Self { backend, scope, buffers, weights, activation, .. } = self;
         let Buffers { residual, channels, normed, projected, mixed, update, .. } = buffers;
         if let Some(norm) = &weights.output_norm {
             backend.norm_in_place(scope, norm, update, normed)?;
+        }
+        if let (Some(next), None, None) = (next, &weights.embedding, weights.scalar) {
+            return backend.add_and_norm(scope, next, (update, residual), normed);
         }
         backend.add(scope, update, residual)?;
         if let Some(embedding) = &weights.embedding {
@@ -152,7 +155,8 @@ impl<B: Backend> SublayerPass<'_, '_, B> {
             backend.norm(scope, &embedding.norm, projected, normed)?;
             backend.add(scope, normed, residual)?;
         }
-        weights.scalar.map_or(Ok(()), |factor| backend.scale(scope, factor, residual))
+        weights.scalar.map_or(Ok(()), |factor| backend.scale(scope, factor, residual))?;
+        next.map_or(Ok(()), |next| backend.norm(scope, next, residual, normed))
     }
 
     /// Keeps only these rows of the residual stream, of the channels, and of what the token mixer has computed.

@@ -17,6 +17,7 @@
 struct OwnRows {
     u32 first, count;
 
+    OwnRows() = default;
     // The count is 0 if the block has no work. A decoded token is left to `decoding.cuh`.
     INLINE OwnRows(const Heads &h, const Sequence &of, bool are_keys) {
         u32 tiles = h.is_decoded(of) ? 0 : (of.rows + SIDE - 1) / SIDE;
@@ -57,11 +58,12 @@ TILE_KERNEL exact_attention_statistics(Heads h) {
             each_result<2>([&](u32 i, u32 half) {
                 if (half * SIDE >= columns) return;
                 SeenKeys seen(h, sequence, own.first + thread.row(i));
-                Real4 scaled = Real4::of([&](u32 e) { return seen.has(first + thread.column(4 * half + e)) ? scores[i][4 * half + e] * h.scale : minus_infinity(); });
+                Real4 scaled = Real4::of([&](u32 e) { return scores[i][4 * half + e] * h.scale; });
+                auto is_seen = [&](u32 e) { return seen.has(first + thread.column(4 * half + e)); };
                 if (pass == 0)
-                    for (Real score : scaled.at) tops[i] = larger(tops[i], score);
+                    for (u32 e = 0; e < 4; e++) tops[i] = larger(tops[i], is_seen(e) ? scaled.at[e] : minus_infinity());
                 else
-                    for (Real score : scaled.at) lanes[i] = lanes[i] + exponential(score - tops[i]);
+                    for (u32 e = 0; e < 4; e++) lanes[i] = lanes[i] + exponential(scaled.at[e] - tops[i], is_seen(e));
             });
             if ((first + columns) % PIECE != 0 && first + columns < end) continue;
 #pragma unroll
@@ -90,27 +92,41 @@ EXACT_KERNEL exact_attention_means(View out, View g, u32 heads, Statistics *stat
 // gradient dS, they are P V, dS K, dS^T Q and P^T g.
 enum Mixture { OUTPUT, QUERY_GRADIENT, KEY_GRADIENT, VALUE_GRADIENT };
 
-// This is all of the 48 KiB that a kernel may declare.
+// One block's part of a mixture, which is 128 elements of 64 vectors. The block's own vectors are
+// queries or keys, and it sums over the others.
+struct MixturePart {
+    Sequence sequence;
+    OwnRows own;
+    // The head of the result, and its first element.
+    u32 own_head, element;
+    // The first query head, the number of query heads, and the key-value head.
+    u32 head, members, key_head;
+    // The places of the keys and the values among the heads of `qkv`.
+    u32 stored_heads[2];
+    // The range of the other vectors.
+    u32 start, end;
+};
+
+// The part is in shared memory because the products leave no registers for it.
 struct MixingMemory {
     StagedTerms staged;
     TileWeights weights;
+    MixturePart part;
 };
 
-// One block's part of a mixture, which is 128 elements of 64 vectors. The block's own vectors are
-// queries or keys, and it sums over the others.
 template <Mixture MIXTURE> struct Mixer {
     static constexpr bool OWNS_KEYS = MIXTURE >= KEY_GRADIENT, USES_SLOPES = MIXTURE == QUERY_GRADIENT || MIXTURE == KEY_GRADIENT;
     MixingMemory &memory;
     const Heads &h;
     const View &g, &to;
-    Sequence sequence;
-    OwnRows own;
-    u32 own_head, element;
 
-    // Replaces the weight w of each pair of a query and a key that it sees by `next(w, x, statistics)`,
-    // where x is the pair's product. The other pairs get the weight +0.
-    template <class Next> INLINE void weigh(const Tile &products, u32 head, u32 first, u32 columns, Next next) const {
+    // Replaces the weight w of each pair of a query and a key by `next(w, x, is_seen, statistics)`,
+    // where x is the pair's product.
+    template <class Next> INLINE void weigh(const Tile &products, u32 member, u32 first, u32 columns, Next next) const {
         TileThread thread;
+        Sequence sequence = memory.part.sequence;
+        OwnRows own = memory.part.own;
+        u32 head = memory.part.head + member;
         if (!thread.warp_has_rows(own.count)) return;
         each_result<2>([&](u32 a, u32 half) {
             if (half * SIDE >= columns) return;
@@ -120,77 +136,85 @@ template <Mixture MIXTURE> struct Mixer {
 #pragma unroll
             for (u32 b = 0; b < 4; b++) {
                 u32 i = OWNS_KEYS ? b : a, j = 4 * half + (OWNS_KEYS ? a : b);
-                Real &weight = memory.weights.rows[thread.row(i)][thread.column(j)], value = next(weight, products[i][j], of);
-                weight = seen.has(OWNS_KEYS ? own.first + thread.row(i) : first + thread.column(j)) ? value : Real(0);
+                Real &weight = memory.weights.row(thread, i)[thread.column(j)];
+                weight = next(weight, products[i][j], seen.has(OWNS_KEYS ? own.first + thread.row(i) : first + thread.column(j)), of);
             }
         });
     }
 
-    // Extends the chains by the `columns` other vectors from `first` on.
-    INLINE void add_tile(u32 head, u32 key_head, u32 first, u32 columns, Tile &chains) const {
-        auto of_queries = [&](const View &view) { return h.rows(view, sequence, head, OWNS_KEYS ? first : own.first, OWNS_KEYS ? columns : own.count); };
+    // Extends the chains by the `columns` other vectors from `first` on. `member` counts the query
+    // heads that share a key.
+    INLINE void add_tile(u32 member, u32 first, u32 columns, Tile &chains) const {
+        const MixturePart &part = memory.part;
+        auto of_queries = [&](const View &view) {
+            return h.rows(view, part.sequence, part.head + member, OWNS_KEYS ? first : part.own.first, OWNS_KEYS ? columns : part.own.count);
+        };
         auto of_keys = [&](bool are_values) {
-            u32 stored_head = h.heads + (are_values ? h.key_heads : 0) + key_head;
-            if (MIXTURE == OUTPUT) return h.stored(sequence, key_head, first, columns, are_values);
-            return h.rows(h.qkv, sequence, stored_head, OWNS_KEYS ? own.first : first, OWNS_KEYS ? own.count : columns);
+            if (MIXTURE == OUTPUT) return h.stored(part.sequence, part.key_head, first, columns, are_values);
+            return h.rows(h.qkv, part.sequence, part.stored_heads[are_values], OWNS_KEYS ? part.own.first : first, OWNS_KEYS ? part.own.count : columns);
         };
         Tile products;
         auto multiply = [&](const HeadTile &queries, const HeadTile &keys) {
             dot_products(memory.staged, h, OWNS_KEYS ? keys : queries, OWNS_KEYS ? queries : keys, products);
         };
         multiply(of_queries(h.qkv), of_keys(false));
-        weigh(products, head, first, columns, [&](const Real &, Real score, const Statistics &of) { return of.normalise(exponential(score * h.scale - of.top)); });
+        weigh(products, member, first, columns, [&](const Real &, Real score, bool is_seen, const Statistics &of) {
+            return of.normalise(exponential(score * h.scale - of.top, is_seen));
+        });
         if (USES_SLOPES) {
             multiply(of_queries(g), of_keys(true));
-            weigh(products, head, first, columns, [&](const Real &weight, Real slope, const Statistics &of) { return weight * (slope - of.mean) * h.scale; });
+            weigh(products, member, first, columns, [&](const Real &weight, Real slope, bool is_seen, const Statistics &of) {
+                return weight * ((is_seen ? slope : of.mean) - of.mean) * h.scale;
+            });
         }
         HeadTile mixed = OWNS_KEYS ? of_queries(USES_SLOPES ? h.qkv : g) : of_keys(!USES_SLOPES);
-        add_weighted(memory.staged, h, memory.weights, own.count, mixed, element, chains);
+        add_weighted(memory.staged, h, memory.weights, part.own.count, mixed, part.element, chains);
     }
 
     // Adds the chains to the totals and restarts them. The totals are kept in the result, because
     // they would take another 32 registers and are needed only once in 256 terms.
     INLINE void end_chains(Tile &chains, bool is_first, bool is_last) const {
         TileThread thread;
+        MixturePart part = memory.part;
         each_result<2>([&](u32 i, u32 half) {
-            u32 row = sequence.first_row + own.first + thread.row(i), first = element + thread.element(half);
-            if (thread.row(i) >= own.count || first >= h.width) return;
-            Real *at = to.row(row) + own_head * h.width + first, factor = MIXTURE == OUTPUT && is_last ? h.softmax(row, own_head).share : Real(1);
+            u32 row = part.sequence.first_row + part.own.first + thread.row(i), first = part.element + thread.element(half);
+            if (thread.row(i) >= part.own.count || first >= h.width) return;
+            Real *at = to.row(row) + part.own_head * h.width + first, factor = MIXTURE == OUTPUT && is_last ? h.softmax(row, part.head).share : Real(1);
             Real4 totals = is_first ? Real4{} : Real4::load(at, h.is_aligned, h.width - first);
             Real4::of([&](u32 e) { return (totals.at[e] + chains[i][4 * half + e]) * factor; }).store(at, h.is_aligned, h.width - first);
         });
         each_result<8>([&](u32 i, u32 j) { chains[i][j] = 0; });
     }
 
-    // A key sums over the queries of all heads that share it, head by head.
-    INLINE void run(u32 index) const {
-        u32 shared = OWNS_KEYS ? h.heads / h.key_heads : 1, key_head = OWNS_KEYS ? index : h.key_head(index);
-        u32 position = sequence.position + own.first, start = OWNS_KEYS ? own.first : h.first_seen(position) / SIDE * SIDE;
-        u32 end = !OWNS_KEYS ? h.end_seen(sequence, position + own.count - 1) : h.window ? min(sequence.rows, own.first + SIDE + h.window) : sequence.rows;
+    // Computes this block's part of a mixture whose heads start at the head `first_head` of `to`. A key
+    // sums over the queries of all heads that share it, head by head.
+    INLINE void run(u32 first_head) const {
+        Sequence sequence = h.sequences[blockIdx.z];
+        OwnRows own(h, sequence, OWNS_KEYS);
+        if (own.count == 0) return;
+        if (threadIdx.x == 0) {
+            u32 parts = (h.width + SPAN - 1) / SPAN, own_head = blockIdx.x / parts, index = own_head - first_head;
+            u32 position = sequence.position + own.first, start = OWNS_KEYS ? own.first : h.first_seen(position) / SIDE * SIDE;
+            u32 end = !OWNS_KEYS ? h.end_seen(sequence, position + own.count - 1) : h.window ? min(sequence.rows, own.first + SIDE + h.window) : sequence.rows;
+            u32 members = OWNS_KEYS ? h.heads / h.key_heads : 1, key_head = OWNS_KEYS ? index : h.key_head(index), keys = h.heads + key_head;
+            memory.part = {sequence, own, own_head, blockIdx.x % parts * SPAN, index * members, members, key_head, {keys, keys + h.key_heads}, start, end};
+        }
+        __syncthreads();
+        const MixturePart &part = memory.part;
         Tile chains = {};
-        bool is_first = true;
-        for (u32 head = index * shared; head < (index + 1) * shared; head++)
-            for (u32 first = start, columns; first < end; first += columns) {
-                columns = tile_columns(h, first, end);
-                add_tile(head, key_head, first, columns, chains);
-                if ((first + columns) % CHAIN != 0 && first + columns < end) continue;
-                end_chains(chains, is_first, first + columns == end);
-                is_first = false;
+        for (u32 member = 0; member < (OWNS_KEYS ? part.members : 1); member++)
+            for (u32 first = part.start, columns; first < part.end; first += columns) {
+                columns = tile_columns(h, first, part.end);
+                add_tile(member, first, columns, chains);
+                if ((first + columns) % CHAIN != 0 && first + columns < part.end) continue;
+                end_chains(chains, member == 0 && first / CHAIN * CHAIN <= part.start, first + columns == part.end);
             }
     }
 };
 
-// Computes this block's part of a mixture, whose heads start at the head `first_head` of `to`.
-template <Mixture MIXTURE> INLINE void mix(MixingMemory &memory, const Heads &h, const View &g, const View &to, u32 first_head) {
-    Sequence sequence = h.sequences[blockIdx.z];
-    OwnRows own(h, sequence, Mixer<MIXTURE>::OWNS_KEYS);
-    u32 parts = (h.width + SPAN - 1) / SPAN, head = blockIdx.x / parts;
-    if (own.count > 0) Mixer<MIXTURE>{memory, h, g, to, sequence, own, head, blockIdx.x % parts * SPAN}.run(head - first_head);
-}
-
 TILE_KERNEL exact_attend(Heads h, View to) {
     BLOCK_SHARED(MixingMemory, memory);
-    mix<OUTPUT>(memory, h, to, to, 0);
+    Mixer<OUTPUT>{memory, h, to, to}.run(0);
 }
 
 // Writes the gradient of `qkv`. The three parts share a launch, because a few key-value heads alone
@@ -198,7 +222,7 @@ TILE_KERNEL exact_attend(Heads h, View to) {
 TILE_KERNEL exact_attention_gradients(Heads h, View g, View to) {
     BLOCK_SHARED(MixingMemory, memory);
     u32 head = blockIdx.x / ((h.width + SPAN - 1) / SPAN);
-    if (head < h.heads) mix<QUERY_GRADIENT>(memory, h, g, to, 0);
-    else if (head < h.heads + h.key_heads) mix<KEY_GRADIENT>(memory, h, g, to, h.heads);
-    else mix<VALUE_GRADIENT>(memory, h, g, to, h.heads + h.key_heads);
+    if (head < h.heads) Mixer<QUERY_GRADIENT>{memory, h, g, to}.run(0);
+    else if (head < h.heads + h.key_heads) Mixer<KEY_GRADIENT>{memory, h, g, to}.run(h.heads);
+    else Mixer<VALUE_GRADIENT>{memory, h, g, to}.run(h.heads + h.key_heads);
 }

@@ -39,14 +39,17 @@ INLINE Real smaller(Real bound, Real x) { return x < bound ? x : bound; }
 // Adding 1.5 * 2^23 rounds to the nearest even integer, and leaves that in the lowest bits.
 constexpr float ROUNDER = 12582912.0f;
 
-// Returns e^x for x <= 0, and +0 below -40.
-INLINE Real exponential(Real x) {
+// Returns e^x for x <= 0, and +0 below -40 or if it is masked. That case is a factor of 0, because the
+// compiler would turn a choice of the result into a branch, and could not interleave exponentials.
+INLINE Real exponential(Real x, bool is_unmasked = true) {
+    bool vanishes = x < -40 || !is_unmasked;
+    x = vanishes ? Real(-40) : x;
     Real rounded = x * 1.44269504f + ROUNDER, k = rounded - ROUNDER;
     Real r = (x - k * 0.693359375f) - k * -2.12194440e-4f;
     Real y = fused(fused(1.9875691500e-4f, r, 1.3981999507e-3f), r, 8.3334519073e-3f);
     y = fused(fused(fused(y, r, 4.1665795894e-2f), r, 1.6666665459e-1f), r, 5.0000001201e-1f);
     y = y * (r * r) + r + 1;
-    return x < -40 ? Real(0) : y * from_bits((bits(rounded) + 127) << 23);
+    return y * from_bits(vanishes ? 0 : (bits(rounded) + 127) << 23);
 }
 
 // Returns the natural logarithm of a positive normal number, as `detlog` of protocol.md §2.3 does.

@@ -60,8 +60,12 @@ union alignas(16) StagedTerms {
     Real vectors[DEPTH][SPAN];
 };
 
+// The weights of each warp's rows. The padding puts the rows of adjacent threads on different banks.
 struct alignas(16) TileWeights {
-    Real rows[SIDE][SPAN + 4];
+    static constexpr u32 ODD_ROWS = 4 * SPAN + LANES;
+    Real warps[THREADS / 32][ODD_ROWS + 4 * SPAN];
+
+    INLINE Real *row(TileThread thread, u32 i) { return &warps[thread.index / 32][thread.index % 2 * ODD_ROWS] + i * SPAN; }
 };
 
 // Returns the number of columns of the tile that starts at `first`. A tile lies within one chain. A
@@ -122,12 +126,12 @@ INLINE void dot_products(StagedTerms &staged, const Heads &h, const HeadTile &ro
     }
 }
 
-template <u32 HALVES> INLINE void extend_sums(TileThread thread, const StagedTerms &staged, const TileWeights &weights, u32 start, u32 terms, Tile &chains) {
+template <u32 HALVES> INLINE void extend_sums(TileThread thread, const StagedTerms &staged, TileWeights &weights, u32 start, u32 terms, Tile &chains) {
 #pragma unroll 1
     for (u32 k = 0; k < terms; k += 4) {
         Real4 a[4];
 #pragma unroll
-        for (u32 i = 0; i < 4; i++) a[i] = Real4::load(&weights.rows[thread.row(i)][start + k]);
+        for (u32 i = 0; i < 4; i++) a[i] = Real4::load(weights.row(thread, i) + start + k);
         each_result<HALVES>([&](u32 term, u32 half) {
             Real4 b = Real4::load(&staged.vectors[k + term][thread.element(half)]);
             each_result<4>([&](u32 i, u32 e) { chains[i][4 * half + e] = fused(a[i].at[term], b.at[e], chains[i][4 * half + e]); });
@@ -137,7 +141,7 @@ template <u32 HALVES> INLINE void extend_sums(TileThread thread, const StagedTer
 
 // Extends the chains of `rows` rows by the weighted sums of some vectors, for the 128 elements from
 // `element` on. The weights must be +0 from the last vector up to a multiple of 4.
-INLINE void add_weighted(StagedTerms &staged, const Heads &h, const TileWeights &weights, u32 rows, const HeadTile &vectors, u32 element, Tile &chains) {
+INLINE void add_weighted(StagedTerms &staged, const Heads &h, TileWeights &weights, u32 rows, const HeadTile &vectors, u32 element, Tile &chains) {
     TileThread thread;
     u32 vector = thread.index / 32, column = thread.index % 32 * 4;
     u32 left = h.width - min(h.width, element + column), offset = vector * vectors.vector_step + element + column;

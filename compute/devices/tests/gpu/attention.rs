@@ -206,7 +206,7 @@ impl Layer {
 
 #[test]
 fn agreement_of_heads_of_any_width_and_group_with_sinks() {
-    let sequences = [(0, 1), (120, 11), (257, 1), (63, 1)];
+    let sequences = [(0, 1), (120, 17), (257, 1), (63, 1)];
     for (heads, key_heads, width) in [(8, 2, 128), (2, 2, 64), (16, 1, 12), (19, 1, 7), (2, 1, 512)]
     {
         Layer { has_sinks: true, ..layer(heads, key_heads, width, 0) }.check_inference(&sequences);
@@ -216,10 +216,12 @@ fn agreement_of_heads_of_any_width_and_group_with_sinks() {
 
 #[test]
 fn agreement_over_contexts_that_span_pieces_of_the_softmax() {
-    layer(2, 1, 4, 0).check_inference(&[(16_500, 1), (4_090, 9), (8_191, 1), (4_096, 1)]);
+    layer(2, 1, 4, 0).check_inference(&[(16_500, 1), (4_090, 17), (8_191, 1), (4_096, 1)]);
     // The windows start in the middle of a piece, a chain and a page.
     layer(1, 1, 4, 9_000).check_inference(&[(13_500, 1), (12_200, 1)]);
-    layer(1, 1, 4, 300).check_inference(&[(8_250, 1), (8_300, 3)]);
+    layer(1, 1, 4, 300).check_inference(&[(8_250, 1), (8_300, 17)]);
+    // The rows of a short batch are decoded one by one.
+    layer(2, 1, 4, 300).check_inference(&[(4_093, 5), (0, 3)]);
 }
 
 #[test]
@@ -288,5 +290,18 @@ fn a_decoded_token_reads_each_key_and_value_once() {
     let (read, cache) =
         (total.sectors_read * MockCounts::SECTOR_BYTES, keys as u64 * 2 * 2 * 128 * 4);
     assert!((cache..=cache * 115 / 100).contains(&read), "{read} bytes for a cache of {cache}");
+    assert_eq!(total.bank_conflicts, 0);
+}
+
+#[test]
+fn tiles_spend_most_instructions_on_multiply_adds() {
+    let Some(driver) = driver() else { return };
+    let on = mock_gpu(&driver).stream();
+    let counts = driver.count(|| drop(layer(1, 1, 128, 0).infer_on_gpu(&on, &[(448, 64)])));
+    let total: MockCounts = counts.unwrap().into_values().sum();
+    // The scores are computed three times, and the weighted sums once. The loads, the masks and the
+    // exponentials bring that to 1.57 instructions for each multiply-add.
+    let multiply_adds = 4 * 64 * 512 * 128;
+    assert!(total.instructions <= multiply_adds * 8 / 5, "{total:?}");
     assert_eq!(total.bank_conflicts, 0);
 }

@@ -105,10 +105,11 @@ fn a_decoded_token_takes_at_most_three_launches_and_rarely_updates_a_node() {
             steps
                 .push([after.launches - before.launches, after.node_updates - before.node_updates]);
         }
-        // The first decoding step is launched directly. The others feed the positions after it.
-        let (direct, replayed) = (steps[steps.len() - 8], &steps[steps.len() - 7..]);
+        // The first decoding step compares the variants of its products, so the second may be the
+        // first with the final kernels. Both are launched directly.
+        let (direct, replayed) = (steps[steps.len() - 8], &steps[steps.len() - 6..]);
         assert!(direct[0] > 12 * LAYERS, "{steps:?}");
-        for ([launches, updates], position) in replayed.iter().zip(prompt + 1..) {
+        for ([launches, updates], position) in replayed.iter().zip(prompt + 2..) {
             // A new chain of 256 keys changes the five kernels of each layer that use the KV cache.
             let expected = if position == 256 { 5 * LAYERS } else { 0 };
             assert!(*launches <= 3 && *updates == expected, "{}: {steps:?}", trial.name);

@@ -19,8 +19,9 @@ const CHAIN_PAGES: usize = CHAIN / PAGE_TOKENS;
 const GROUP_HEADS: usize = 16;
 /// The number of words of a `KeyBlock` in `decoding.cuh`.
 const KEY_BLOCK_WORDS: usize = 8;
-/// The number of rows up to which a sequence counts as decoding, which includes drafted tokens.
-const DECODING_ROWS_MAX: usize = 8;
+/// The number of rows up to which a batch with a KV cache is decoded row by row. Such a batch usually
+/// has guessed tokens, and a tile with so few rows would take a whole context's keys in one block.
+const SPLIT_ROWS_MAX: usize = 16;
 
 /// Consecutive tokens of one sequence.
 #[derive(Debug, Clone, Copy)]
@@ -117,6 +118,12 @@ impl DeviceBatch {
         self.lists.slice(self.rows..2 * self.rows, 1)
     }
 
+    /// Returns the number of key blocks to allocate for. A rehearsal of the longest context then also
+    /// covers the batches that are split into rows.
+    fn key_blocks_max(&self) -> usize {
+        self.key_blocks.max(SPLIT_ROWS_MAX * self.end.div_ceil(CHAIN))
+    }
+
     /// Returns the addresses of the sequences, the slots, the key blocks and the page tables.
     fn addresses(&self) -> [u64; 4] {
         let slots = 2 * self.rows + 4 * self.sequences;
@@ -181,7 +188,7 @@ impl GpuStream {
         let [mut ids, mut positions, mut heads, mut slots, mut blocks, mut tables] =
             [const { Vec::new() }; 6];
         *batch = DeviceBatch { lists: std::mem::take(&mut batch.lists), ..DeviceBatch::default() };
-        for BatchSequence { tokens, position, pages } in sequences {
+        for BatchSequence { tokens, position, pages } in split_if_short(sequences) {
             let own = position..position + tokens.len();
             let (row, is_decoded) = (ids.len(), tokens.len() == 1 && !pages.is_empty());
             let table = if is_decoded { batch.key_blocks } else { tables.len() };
@@ -215,10 +222,13 @@ impl GpuStream {
         if batch.pages_needed > 0 {
             // The kernels load key blocks in aligned quads.
             lists.resize(lists.len().next_multiple_of(4), 0);
+            let rows = batch.rows.max(SPLIT_ROWS_MAX);
+            let words_max = 8 * rows + KEY_BLOCK_WORDS * batch.key_blocks_max() + tables.len();
+            self.fit(&mut batch.lists, words_max);
             lists.extend(blocks.into_iter().chain(tables));
         }
         self.upload(&lists, &mut batch.lists);
-        self.set_decoding(batch.pages_needed > 0 && batch.rows_max <= DECODING_ROWS_MAX);
+        self.set_decoding(batch.pages_needed > 0 && batch.rows_max == 1);
     }
 
     /// Applies RoPE to the heads in `x`. A row of `angles` holds one position's cosines and then its
@@ -326,6 +336,7 @@ impl GpuStream {
         let DeviceAttention { batch, key_heads, width, .. } = *attention;
         let (heads, count, blocks) = (attention.heads(), batch.key_blocks, batch.addresses()[2]);
         let split = heads * count * CHAIN;
+        self.fit(scratch, batch.key_blocks_max() * heads * (CHAIN + width));
         self.fit(scratch, split + count * out.columns());
         let scores = scratch.slice(0..split, count * CHAIN);
         let sums = scratch.slice(split..scratch.len(), out.columns());
@@ -338,4 +349,21 @@ impl GpuStream {
         let grid = [batch.decoding, strips(out)[1], 1];
         self.launch("exact_join_chains", grid, &[argument, &sums, &out]);
     }
+}
+
+/// Turns each row of a short batch with a KV cache into a sequence of its own. That changes no result,
+/// because all rows are stored in the cache before any of them attends.
+fn split_if_short<'a>(
+    sequences: impl IntoIterator<Item = BatchSequence<'a>>,
+) -> Vec<BatchSequence<'a>> {
+    let sequences: Vec<_> = sequences.into_iter().collect();
+    let rows: usize = sequences.iter().map(|sequence| sequence.tokens.len()).sum();
+    if rows > SPLIT_ROWS_MAX || sequences.iter().any(|sequence| sequence.pages.is_empty()) {
+        return sequences;
+    }
+    let split = |BatchSequence { tokens, position, pages }: BatchSequence<'a>| {
+        let rows = tokens.chunks(1).zip(position..);
+        rows.map(move |(tokens, position)| BatchSequence { tokens, position, pages })
+    };
+    sequences.into_iter().flat_map(split).collect()
 }

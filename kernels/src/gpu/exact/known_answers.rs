@@ -35,8 +35,8 @@ const CASES: &[Case] = &[
     ("products with stored weights", stored_products, 0x4699_040c),
     ("products in int8", int8_products, 0x5184_4d7e),
     ("attention", attention, 0x0383_2332),
-    ("attention over a KV cache", cached_attention, 0x6ad7_054f),
-    ("attention in full tiles", long_attention, 0x3827_1921),
+    ("attention over a KV cache", cached_attention, 0xb20e_50a8),
+    ("attention in full tiles", long_attention, 0x9686_b6ee),
     ("norms", norms, 0xfc96_dda1),
     ("norms of wide rows", wide_norms, 0x3e75_3fed),
     ("activation functions", activations, 0xfc50_8f7e),
@@ -101,7 +101,7 @@ impl KnownAnswers {
         on.load_batch([sequence(&[0; LONG_ROWS], 0, &[])], &mut batches[2]);
         let pages = &[4, 0, 3, 1, 2];
         on.load_batch(
-            [sequence(&IDS[1..], 253, pages), sequence(&IDS[..1], 259, pages)],
+            [sequence(&[0; 2 * ROWS - 1], 244, pages), sequence(&IDS[..1], 259, pages)],
             &mut batches[3],
         );
         let digests = on.zeros(CASES.len());
@@ -266,9 +266,9 @@ fn long_attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
         record(of);
     }
     let cache = Some(part(&of.inputs, 0, 5, 2 * PAGE_TOKENS * 4));
-    let layer = layer(&of.batches[3], part(&of.inputs, 3_000, ROWS, 12), 4);
+    let layer = layer(&of.batches[3], part(&of.inputs, 3_000, 2 * ROWS, 12), 4);
     let layer = DeviceAttention { cache, window: 0, ..layer };
-    of.on.attend(&layer, &mut of.scratch, part(&of.work, 0, ROWS, 4));
+    of.on.attend(&layer, &mut of.scratch, part(&of.work, 0, 2 * ROWS, 4));
     record(of);
 }
 
