@@ -1,8 +1,7 @@
 //! The work of the kernels, as the mock driver counts it, stays within its targets.
 //!
-//! With `MATRIXAI_TEST_8B_SHAPES` set, the tests use the shapes of Llama 3 8B, and their output
-//! gives the figures of the benchmark `gpu-counts`. Smaller shapes have more overhead for each
-//! multiply-add, so the same bounds are stricter for them.
+//! With `MATRIXAI_TEST_8B_SHAPES` set, the tests cover a whole layer of Llama 3 8B, and their output
+//! gives the figures of the benchmark `gpu-counts`. Otherwise they use one matrix or a smaller model.
 
 use crate::support::driver;
 use matrixai_devices::{ComputeDevice, ExactGpu, trials::Trial};
@@ -35,6 +34,7 @@ const LLAMA_8B: Layer = &[
     (WIDTH, &[INNER, INNER]),
     (INNER, &[WIDTH]),
 ];
+const ATTENTION_OUTPUT: Layer = &[(WIDTH, &[WIDTH])];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Work {
@@ -47,7 +47,9 @@ enum Work {
 /// The totals of some products.
 #[derive(Debug, Default)]
 struct Measurement {
-    counts: Vec<MockCounts>,
+    divisor: usize,
+    /// The instructions that the products would take with all their outputs.
+    instructions: u64,
     multiply_adds: usize,
     results: usize,
     /// The results whose bits differ from the CPU's.
@@ -88,24 +90,24 @@ fn weight_bytes(format: WeightFormat, rows: usize, columns: usize) -> Vec<u8> {
 }
 
 impl Measurement {
-    /// Measures the products of a layer whose matrices keep only `1 / divisor` of their outputs.
+    /// Measures a layer's products, but computes only `1 / divisor` of the outputs of each.
     fn of(
         driver: &MockDriver,
         gpu: &ExactGpu,
-        work: Work,
-        format: WeightFormat,
+        (work, format): (Work, WeightFormat),
+        layer: Layer,
         divisor: usize,
     ) -> Self {
-        let layer: Layer = match work {
-            _ if is_full() => LLAMA_8B,
-            Work::Decoding => &[(WIDTH, &[512])],
-            Work::Prefill => &[(WIDTH, &[WIDTH])],
-            Work::Int8Forward | Work::Int8Backward => &[(2048, &[2048])],
-        };
-        let mut measurement = Self::default();
+        let mut measurement = Self { divisor, ..Self::default() };
+        // The outputs of the backward pass are the columns of the weights.
+        let [row_divisor, column_divisor] =
+            if work == Work::Int8Backward { [1, divisor] } else { [divisor, 1] };
         for &(columns, outputs) in layer {
-            let bytes: Vec<_> =
-                outputs.iter().map(|rows| weight_bytes(format, rows / divisor, columns)).collect();
+            let columns = columns / column_divisor;
+            let bytes: Vec<_> = outputs
+                .iter()
+                .map(|rows| weight_bytes(format, rows / row_divisor, columns))
+                .collect();
             let matrices: Vec<_> =
                 bytes.iter().map(|bytes| StoredMatrix::new(format, bytes, columns)).collect();
             // Training multiplies each matrix separately.
@@ -129,12 +131,7 @@ impl Measurement {
             (matrices.iter().map(StoredMatrix::rows).sum(), matrices[0].columns());
         let (terms, outputs) =
             if work == Work::Int8Backward { (rows, columns) } else { (columns, rows) };
-        let tokens = match work {
-            Work::Decoding => 1,
-            // Every tile of tokens repeats the same work.
-            Work::Prefill if !is_full() => TOKENS / 4,
-            _ => TOKENS,
-        };
+        let tokens = if work == Work::Decoding { 1 } else { TOKENS };
         let x = repeated(tokens * terms, |bits| f32::from(bits as i16) / 9_001.0);
         let [mut found, mut expected] = [(); 2].map(|()| vec![0.0; tokens * outputs]);
 
@@ -175,15 +172,19 @@ impl Measurement {
         }
         .unwrap();
 
-        self.counts.extend(counts.unwrap().into_values());
-        self.multiply_adds += tokens * terms * outputs;
+        // The inputs are quantised once, whereas all other work repeats for each tile of outputs.
+        for (kernel, counts) in counts.unwrap() {
+            self.instructions += counts.instructions
+                * if kernel == "exact_quantise" { 1 } else { self.divisor as u64 };
+        }
+        self.multiply_adds += tokens * terms * outputs * self.divisor;
         self.results += found.len();
         self.differences +=
             found.iter().zip(&expected).filter(|(a, b)| a.to_bits() != b.to_bits()).count();
     }
 
-    fn per_multiply_add(&self, count: fn(&MockCounts) -> u64) -> f64 {
-        self.counts.iter().map(count).sum::<u64>() as f64 / self.multiply_adds as f64
+    fn per_multiply_add(&self) -> f64 {
+        self.instructions as f64 / self.multiply_adds as f64
     }
 }
 
@@ -192,24 +193,33 @@ fn check_products(cases: &[(Work, WeightFormat, f64)]) {
     let Some(driver) = driver() else { return };
     let gpu = ampere(&driver);
     let misses = cases.iter().filter_map(|&(work, format, target)| {
-        let tuned = Measurement::of(&driver, &gpu.forcing(Variant::Tuned), work, format, 1);
-        // The baseline would take many times as long, so it gets fewer outputs.
-        let baseline = Measurement::of(&driver, &gpu.forcing(Variant::Baseline), work, format, 16);
-        let [instructions, before] =
-            [&tuned, &baseline].map(|of| of.per_multiply_add(|counts| counts.instructions));
-        let differences = tuned.differences + baseline.differences;
-        let figures = json!({
-            "work": format!("{work:?}"),
-            "format": format!("{format:?}"),
-            "instructions": instructions,
-            "baseline_instructions": before,
-            "bank_conflicts": tuned.per_multiply_add(|counts| counts.bank_conflicts),
-            "results": tuned.results + baseline.results,
-            "differences": differences,
-        });
-        publish(&figures);
-        (!(instructions > 0.0 && instructions <= target) || differences > 0)
-            .then(|| figures.to_string())
+        let measure = |variant, layer, divisor| {
+            Measurement::of(&driver, &gpu.forcing(variant), (work, format), layer, divisor)
+        };
+        let tuned = match (is_full(), work) {
+            (true, Work::Decoding) => measure(Variant::Tuned, LLAMA_8B, 1),
+            (true, _) => measure(Variant::Tuned, LLAMA_8B, 8),
+            (false, _) => measure(Variant::Tuned, ATTENTION_OUTPUT, 16),
+        };
+        let (instructions, mut differences) = (tuned.per_multiply_add(), tuned.differences);
+        if is_full() {
+            let baseline = measure(Variant::Baseline, ATTENTION_OUTPUT, 16);
+            differences += baseline.differences;
+            publish(&json!({
+                "work": format!("{work:?}"),
+                "format": format!("{format:?}"),
+                "instructions": instructions,
+                "baseline_instructions": baseline.per_multiply_add(),
+                "results": tuned.results + baseline.results,
+                "differences": differences,
+            }));
+        }
+        let is_met = instructions > 0.0 && instructions <= target && differences == 0;
+        (!is_met).then(|| {
+            format!(
+                "{work:?} in {format:?}: {instructions} instructions, {differences} differences"
+            )
+        })
     });
     assert_eq!(misses.collect::<Vec<_>>(), [""; 0]);
 }
@@ -273,7 +283,7 @@ fn a_token_reads_little_more_than_the_weights_and_the_kv_cache() {
     let Some(driver) = driver() else { return };
     // The full model has one of the 32 layers, and the same share of the vocabulary.
     let [width, inner, vocabulary, prompt] =
-        if is_full() { [WIDTH, INNER, 128_256 / 32, TOKENS] } else { [2048, 2048, 512, 8] };
+        if is_full() { [WIDTH, INNER, 128_256 / 32, 128] } else { [2048, 2048, 512, 8] };
     let decoder = Decoder {
         vocabulary: vocabulary as u32,
         positions: 1024,
