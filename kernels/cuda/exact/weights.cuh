@@ -36,7 +36,7 @@ struct Weights {
 };
 
 // Consecutive rows of a product that use one expert's weights. The experts' matrices follow each
-// other, and each is padded to whole panels.
+// other, and each starts a new panel.
 struct Segment {
     u32 expert, first_row, rows;
 };
@@ -46,7 +46,8 @@ struct Segment {
 INLINE u32 enter_segment(const Segment *segments, Weights &weights, View &out) {
     if (!segments) return 0;
     Segment own = segments[blockIdx.z];
-    weights.bytes += (u64)own.expert * ((weights.rows + PANEL_ROWS - 1) / PANEL_ROWS * PANEL_ROWS) * weights.row_bytes;
+    u32 padded = weights.format == F32 ? weights.rows : (weights.rows + PANEL_ROWS - 1) / PANEL_ROWS * PANEL_ROWS;
+    weights.bytes += (u64)own.expert * padded * weights.row_bytes;
     out.data = out.row(own.first_row), out.rows = own.rows;
     return own.first_row;
 }

@@ -25,13 +25,13 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
     // The arguments start at the warp's first output and first token.
     static INLINE void extend(Chains &chains, const WeightGroup *weights, const ActivationGroup *tokens) {
         u32 lane = own_lane(), b[(WIDTH + 1) / 2][4];
+#pragma unroll
+        for (u32 j = 0; j < WIDTH; j += 2) load_fragments(b[j / 2], &tokens[8 * j + lane % 8 + (WIDTH > 1 ? lane / 16 * 8 : 0)].codes[lane / 8 % 2 * 4]);
         TokenScaling token_scalings[WIDTH][2];
 #pragma unroll
-        for (u32 j = 0; j < WIDTH; j++) {
-            if (j % 2 == 0) load_fragments(b[j / 2], &tokens[8 * j + lane % 8 + (WIDTH > 1 ? lane / 16 * 8 : 0)].codes[lane / 8 % 2 * 4]);
+        for (u32 j = 0; j < WIDTH; j++)
 #pragma unroll
             for (u32 e = 0; e < 2; e++) token_scalings[j][e] = TokenScaling::of(tokens[8 * j + lane % 4 * 2 + e]);
-        }
 #pragma unroll
         for (u32 i = 0; i < HEIGHT; i++) {
             u32 a[4];
@@ -53,6 +53,8 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
                     for (u32 e = 0; e < 4; e++)
                         chains[i][j][e] = extend_chain<STEPS>(chains[i][j][e], unbiased(sums[e]), scalings[e / 2][run], token_scalings[j][e % 2], run);
                 }
+            // Without this limit, the assembler starts so many products at once that it spills their sums.
+            if (STEPS == HALVES && HEIGHT > 1) __syncwarp();
         }
     }
 

@@ -169,7 +169,7 @@ fn every_format_with_every_kernel() {
         let shapes = [
             ([1, long], 35),
             ([2, short], 3),
-            ([3, long], 17),
+            ([5, long], 17),
             ([35, short], 35),
             ([131, short], 133),
         ];

@@ -15,7 +15,7 @@ pub(super) const LAYERS_MAX: usize = 3;
 const FLOAT_STEP: usize = 64;
 /// The largest numbers of tokens for which the vector kernels and the narrow tile are used.
 const FLOAT_VECTOR_TOKENS: usize = 32;
-const QUANTISED_VECTOR_TOKENS: usize = 2;
+const QUANTISED_VECTOR_TOKENS: usize = 4;
 const NARROW_TOKENS: usize = 64;
 /// The side of the narrow and of the wide tile of the tensor cores.
 const NARROW: usize = 32;

@@ -131,12 +131,13 @@ impl GpuStream {
         let (format, shape @ [rows, columns]) = describe(&matrices[0]);
         assert!(matrices.iter().all(|of| describe(of) == (format, shape)), "the experts are alike");
         let (row_bytes, mut words) = (row_bytes(format, columns), DeviceArray::default());
-        self.fit(&mut words, matrices.len() * rows.next_multiple_of(PANEL_ROWS) * row_bytes / 4);
+        let padded = if format == WeightFormat::F32 { rows } else { rows.next_multiple_of(PANEL_ROWS) };
+        self.fit(&mut words, matrices.len() * padded * row_bytes / 4);
         let (mut pending, mut address) = (Vec::new(), words.address());
         for matrix in matrices {
             for first in (0..rows).step_by(PANEL_ROWS).take_while(|_| self.failure().is_none()) {
                 let start = pending.len();
-                pending.resize(start + PANEL_ROWS * row_bytes, 0);
+                pending.resize(start + PANEL_ROWS.min(padded - first) * row_bytes, 0);
                 let panel = &mut pending[start..];
                 for lane in 0..PANEL_ROWS.min(rows - first) {
                     let row = matrix.row(first + lane);
