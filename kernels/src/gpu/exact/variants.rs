@@ -24,7 +24,7 @@ pub enum Variant {
 pub enum TunedKernel {
     /// The products of a few tokens with floating-point weights.
     FloatVector,
-    /// The products of one or two tokens with quantised weights.
+    /// The products of up to four tokens with quantised weights.
     QuantisedVector,
     /// The products of more tokens with quantised weights.
     TensorCores,
