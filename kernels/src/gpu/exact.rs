@@ -41,6 +41,7 @@ pub use products::{DeviceProduct, ProductOutput};
 pub use routing::DeviceRoutes;
 pub use rows::DeviceNorm;
 pub use stream::GpuStream;
+pub use tuned_products::Layer;
 pub use variants::{
     ChoiceReason, GPU_KERNELS_ENV, PerKernel, ProductKind, TunedKernel, Variant, VariantChoice,
     VariantTimes,

@@ -159,7 +159,7 @@ fn measure(
     let mut products: Vec<(ProductKind, Vec<_>, SyntheticOperands)> = Vec::new();
     for kind in phase.kinds() {
         for matrices in &weights {
-            let views: Vec<_> = matrices.iter().map(DeviceWeights::view).collect();
+            let views: Vec<_> = matrices.iter().map(|matrix| (matrix.view(), None)).collect();
             // Only inference multiplies several matrices in one launch.
             for views in views.chunks(if kind == ProductKind::Projection { views.len() } else { 1 })
             {

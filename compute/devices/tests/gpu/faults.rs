@@ -13,16 +13,24 @@ use std::{
 };
 
 #[test]
-fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
+fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_but_a_tuned_one_withdraws_the_device() {
     let Some(driver) = driver() else { return };
     assert_eq!(ExactGpu::kernels().count(), 50);
-    for fault in
-        ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()])
-    {
-        let gpu = mock_gpu(&driver);
-        driver.inject(&fault).unwrap();
-        let failure = gpu.confirm().expect_err(&fault);
-        assert!(matches!(failure, DeviceError::WrongAnswer(_)), "{fault}: {failure}");
+    mock_gpu(&driver);
+    // Only the tests of the products that have two variants depend on the variant in use.
+    let assert_noticed = |kernel: &str, error: &DeviceError| {
+        let is_noticed =
+            matches!(error, DeviceError::WrongAnswer(test) if !test.starts_with("the product of"));
+        assert!(is_noticed, "{kernel}: {error}");
+    };
+    for kernel in ExactGpu::kernels() {
+        // A skipped launch could hide behind the results of the self-test, so it begins afterwards.
+        let gpu = ExactGpu::open_baseline(0, 1.0).unwrap();
+        driver.inject(kernel).unwrap();
+        let failure = gpu.confirm().expect_err(kernel);
+        assert_noticed(kernel, &failure);
+        driver.inject(&format!("flip {kernel}")).unwrap();
+        assert_noticed(kernel, &ExactGpu::open(0, 1.0).expect_err(kernel));
         driver.inject("").unwrap();
         assert_eq!(gpu.confirm(), Err(failure), "a withdrawn device stays withdrawn");
     }

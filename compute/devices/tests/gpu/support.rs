@@ -34,12 +34,9 @@ pub(crate) fn mock_gpu(driver: &MockDriver) -> ExactGpu {
     ExactGpu::open(0, 1.0).unwrap()
 }
 
-/// Runs a test with the CPU and with a real or a mock GPU, and asserts that its results are equal.
-/// If the test reaches a tuned kernel, it runs in both variants.
-pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
-    name: &str,
-    run: impl Fn(&ComputeDevice) -> T,
-) {
+/// Runs a test with this machine's GPU if `MATRIXAI_TEST_GPU` is set, and otherwise with a mock one.
+/// No tuned kernel may turn out to be faulty.
+pub(crate) fn with_sound_gpu(name: &str, test: impl FnOnce(&ExactGpu)) {
     let wants_mock = std::env::var_os("MATRIXAI_TEST_GPU").is_none();
     let mock = wants_mock.then(driver).flatten();
     if wants_mock && mock.is_none() {
@@ -49,16 +46,28 @@ pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
         let first = list_gpus(None).unwrap().into_iter().find(|gpu| !gpu.is_too_old).unwrap();
         ExactGpu::open(first.ordinal, 1.0).unwrap()
     };
-    let (gpu, expected) = (mock.as_deref().map_or_else(real, mock_gpu), run(&ComputeDevice::Cpu));
-    let check = |variant| {
-        let found = run(&ComputeDevice::Gpu(gpu.forcing(variant)));
-        assert_eq!(found, expected, "{name} in the variant {variant:?}");
-    };
-    check(Variant::Tuned);
+    let gpu = mock.as_deref().map_or_else(real, mock_gpu);
+    test(&gpu);
     for choice in gpu.variants() {
         assert!(!choice.is_fallback(), "{name}: {choice}");
     }
-    if TunedKernel::ALL.into_iter().any(|kernel| gpu.has_run_unchecked(kernel)) {
-        check(Variant::Baseline);
-    }
+}
+
+/// Runs a test with the CPU and with a real or a mock GPU, and asserts that its results are equal.
+/// If the test reaches a tuned kernel, it runs in both variants.
+pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
+    name: &str,
+    run: impl Fn(&ComputeDevice) -> T,
+) {
+    with_sound_gpu(name, |gpu| {
+        let expected = run(&ComputeDevice::Cpu);
+        let check = |variant| {
+            let found = run(&ComputeDevice::Gpu(gpu.forcing(variant)));
+            assert_eq!(found, expected, "{name} in the variant {variant:?}");
+        };
+        check(Variant::Tuned);
+        if TunedKernel::ALL.into_iter().any(|kernel| gpu.has_run_unchecked(kernel)) {
+            check(Variant::Baseline);
+        }
+    });
 }

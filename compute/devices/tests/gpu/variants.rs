@@ -1,7 +1,7 @@
 //! A device uses the tuned kernels that are correct and fast, and gives up the others without
 //! releasing any of their wrong results.
 
-use crate::support::{driver, mock_gpu};
+use crate::support::{driver, mock_gpu, with_sound_gpu};
 use matrixai_devices::{
     ChoiceReason, ComputeDevice, DeviceError, ExactGpu, TunedKernel, Variant, pass_or_fall_back,
     qualify,
@@ -58,7 +58,11 @@ impl Multiplier {
     fn step(&mut self, products: usize) -> Result<(), DeviceError> {
         for _ in 0..products {
             let operands = (&mut self.operands, self.rows);
-            self.on.multiply_synthetic(ProductKind::Projection, &[self.weights.view()], operands);
+            self.on.multiply_synthetic(
+                ProductKind::Projection,
+                &[(self.weights.view(), None)],
+                operands,
+            );
         }
         self.on.synchronise()
     }
@@ -87,31 +91,66 @@ fn a_sound_device_uses_every_tuned_kernel_unless_it_is_slower() {
 }
 
 #[test]
+fn the_comparisons_of_a_sound_device_find_nothing_and_change_no_result() {
+    with_sound_gpu("comparisons", |gpu| {
+        for trial in [wide_trial(), Trial::stored(WeightFormat::Bf16)] {
+            trial.compare(gpu).unwrap();
+        }
+        let is_tuned = |kernel| gpu.variants()[kernel as usize].variant() == Variant::Tuned;
+        assert!(ON_TENSOR_CORES.into_iter().all(|of| gpu.has_run_unchecked(of) == is_tuned(of)));
+    });
+}
+
+#[test]
 fn one_flipped_bit_or_a_skipped_launch_of_any_tuned_kernel_only_causes_a_fallback() {
     let Some(driver) = driver() else { return };
-    let kernels: Vec<_> = mock_gpu(&driver).tuned_kernels().collect();
-    assert!(kernels.contains(&"exact_tensor_wide_halves") && kernels.contains(&"exact_requantise"));
-    for kernel in kernels {
+    // The kernels of these families are independent, so a round tries one of each at the same time.
+    let mut families: [Vec<_>; 3] = Default::default();
+    for kernel in mock_gpu(&driver).tuned_kernels() {
         let group = match kernel.strip_prefix("exact_vector_") {
             None if kernel.starts_with("exact_tensor") => TunedKernel::TensorCores,
             None | Some("int8") => TunedKernel::Int8,
             Some(format) if format.starts_with(['f', 'b']) => TunedKernel::FloatVector,
             Some(_) => TunedKernel::QuantisedVector,
         };
-        let affected =
-            if ON_TENSOR_CORES.contains(&group) { &ON_TENSOR_CORES[..] } else { &[group] };
-        let assert_fallback = |gpu: &ExactGpu| {
-            assert!(matches!(reason(gpu, group), ChoiceReason::WrongAnswer(_)), "{kernel}");
-            assert!(fallbacks(gpu).iter().all(|other| affected.contains(other)), "{kernel}");
+        families[(group as usize).min(2)].push((kernel, group));
+    }
+    assert!(families.iter().all(|family| family.len() >= 6), "{families:?}");
+    for round in 0..families.iter().map(Vec::len).max().unwrap() {
+        let faulty: Vec<_> = families.iter().filter_map(|family| family.get(round)).collect();
+        let inject = |kind: &str| {
+            let lines: String = faulty
+                .iter()
+                .map(|(name, _)| {
+                    format!(
+                        "{kind}{name}
+"
+                    )
+                })
+                .collect();
+            driver.inject(&lines).unwrap();
         };
-        // The first fault is there from the start, and the second one begins later.
-        driver.inject(kernel).unwrap();
-        assert_fallback(&mock_gpu(&driver));
+        let assert_fallbacks = |gpu: &ExactGpu| {
+            let mut affected = Vec::new();
+            for &&(name, group) in &faulty {
+                assert!(matches!(reason(gpu, group), ChoiceReason::WrongAnswer(_)), "{name}");
+                affected.extend(if ON_TENSOR_CORES.contains(&group) {
+                    ON_TENSOR_CORES
+                } else {
+                    [group; 2]
+                });
+            }
+            assert!(fallbacks(gpu).iter().all(|group| affected.contains(group)), "{faulty:?}");
+        };
+        // One fault is there from the start. The other begins later, when a skipped launch could
+        // hide behind the results of the self-test.
+        inject("flip ");
+        assert_fallbacks(&mock_gpu(&driver));
         driver.inject("").unwrap();
         let gpu = mock_gpu(&driver);
-        driver.inject(&format!("flip {kernel}")).unwrap();
-        assert_eq!(gpu.confirm(), Ok(()), "{kernel}");
-        assert_fallback(&gpu);
+        inject("");
+        assert_eq!(gpu.confirm(), Ok(()), "{faulty:?}");
+        assert_fallbacks(&gpu);
     }
 }
 

@@ -1,4 +1,5 @@
-//! The known-answer tests of all kernels, which are short enough to precede every signed result.
+//! The known-answer tests of all kernels but the tuned ones (see `product_answers.rs`). They are short
+//! enough to precede every signed result.
 //!
 //! The answers were recorded on the mock driver, whose results the tests of `matrixai-devices`
 //! compare with the CPU's. Inputs stay on the device, and a check downloads one word per operator.

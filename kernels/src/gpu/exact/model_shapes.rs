@@ -7,8 +7,8 @@
 
 use super::sampling::VariantMode;
 use super::stream::GpuStream;
+use super::tuned_products::Layer;
 use super::variants::{ProductKind, TunedProduct};
-use super::weights::WeightsView;
 
 /// The limit of the memory for results and quantised inputs, which is freed before the rehearsal
 /// continues. It is also at most a quarter of the free memory.
@@ -18,9 +18,9 @@ impl GpuStream {
     /// Compares the products of up to `rows` rows with some matrices, if this is a rehearsal.
     /// `describe` returns the product for a number of rows, unless that has no tuned kernel. The
     /// classes for which the memory does not suffice are compared at their first use instead.
-    pub(super) fn compare_if_rehearsing<'a>(
+    pub(super) fn compare_if_rehearsing(
         &self,
-        (kind, weights): (ProductKind, impl Iterator<Item = WeightsView<'a>>),
+        (kind, layers): (ProductKind, &[Layer<'_>]),
         rows: usize,
         describe: impl Fn(usize) -> Option<TunedProduct>,
     ) {
@@ -34,14 +34,14 @@ impl GpuStream {
             return;
         }
         // A lack of memory must stop only the comparison, which therefore has its own stream.
-        let (on, weights) = (GpuStream::new(&self.device, self.mode), Vec::from_iter(weights));
-        let shape @ [outputs, terms] = kind.shape(&weights);
+        let on = GpuStream::new(&self.device, self.mode);
+        let shape @ [outputs, terms] = kind.shape(layers);
         let bytes = OPERAND_BYTES_MAX.min(on.free_bytes() / 4);
         let rows_max = rows.min((bytes / (4 * outputs + 2 * terms) as u64) as usize);
         let mut operands = None;
         for rows in row_classes(rows_max).filter(is_new) {
             let operands = operands.get_or_insert_with(|| on.synthetic_operands(rows, shape));
-            on.multiply_synthetic(kind, &weights, (operands, rows));
+            on.multiply_synthetic(kind, layers, (operands, rows));
             // A wait for each product lets a difference be attributed to its shape.
             on.synchronise().ok();
         }

@@ -11,7 +11,7 @@ use super::loaded::{DeviceError, LoadedDevice};
 use super::sampling::VariantMode;
 use super::stream::GpuStream;
 use super::variants::{PerKernel, ProductKind, TunedKernel, Variant};
-use super::weights::{DeviceWeights, ExpertSegments};
+use super::weights::{DeviceWeights, ExpertSegments, PANEL_ROWS};
 use super::workloads::{random_inputs, random_weights};
 use crate::exact::{
     Factor, InstructionSet, Matrix, MatrixMut, ProjectionScratch, StoredMatrix, ThreadPool,
@@ -24,6 +24,8 @@ const WEIGHTS: [usize; 2] = [35, 256];
 /// The numbers of tokens for which the narrow and the wide tensor-core tiles are chosen.
 const NARROW_TOKENS: usize = 9;
 const WIDE_TOKENS: usize = 67;
+/// The row of the inputs that also serves as a bias.
+const BIAS_ROW: usize = 3;
 /// The bits that fill the results before a check, which no product gives.
 const POISON: u32 = 0xffab_cdef;
 
@@ -34,6 +36,8 @@ struct Case {
     kind: ProductKind,
     formats: Vec<WeightFormat>,
     rows: Range<usize>,
+    /// The number of leading rows of each matrix that are used.
+    matrix_rows: usize,
     /// Whether the first half of the rows goes to the second expert, and the other half to the first.
     has_experts: bool,
 }
@@ -72,6 +76,7 @@ fn cases() -> Vec<Case> {
         kind,
         formats: formats.to_vec(),
         rows,
+        matrix_rows: WEIGHTS[0],
         has_experts: false,
     };
     let (projection, int8) =
@@ -92,7 +97,8 @@ fn cases() -> Vec<Case> {
         case(TensorCores, projection, &quantised, 0..NARROW_TOKENS),
         case(TensorCores, projection, &[Q8_0, Q4K, Q6K], 0..WIDE_TOKENS),
         experts(TensorCores, Q4K, 0..2 * NARROW_TOKENS),
-        case(Int8, int8(true), &[F16], 1..2),
+        // A whole panel has no padding, so every word of its requantised form matters.
+        Case { matrix_rows: PANEL_ROWS, ..case(Int8, int8(true), &[F16], 1..2) },
         case(Int8, int8(true), &[Bf16], 0..NARROW_TOKENS),
         case(Int8, int8(false), &[Q4K], 0..NARROW_TOKENS),
     ]
@@ -101,11 +107,18 @@ fn cases() -> Vec<Case> {
 impl Case {
     /// Returns the outputs and the terms.
     const fn shape(&self) -> [usize; 2] {
-        let [rows, columns] = WEIGHTS;
+        let [rows, columns] = [self.matrix_rows, WEIGHTS[1]];
         match self.kind {
             ProductKind::Int8 { is_transposed: false } => [self.formats.len() * columns, rows],
             _ => [self.formats.len() * rows, columns],
         }
+    }
+
+    /// Returns the part of the inputs that is each matrix's bias. A case of only the two tiny tokens
+    /// has none, because it would hide their results.
+    fn bias(&self) -> Option<Range<usize>> {
+        let (start, outputs) = (BIAS_ROW * WEIGHTS[1], self.shape()[0] / self.formats.len());
+        (!self.has_experts && self.rows.end > 2).then_some(start..start + outputs)
     }
 
     /// Describes the product whose result has this index within the case's results.
@@ -125,6 +138,8 @@ impl Answers {
         for (row, factor) in [(0, f32::from_bits(1 << 19)), (1, f32::from_bits(27 << 23))] {
             inputs[row * width..][..width].iter_mut().for_each(|value| *value *= factor);
         }
+        // The first output, whose weights are tiny, stays subnormal with this bias.
+        inputs[BIAS_ROW * width] = 0.0;
         let weights = WeightFormat::ALL.map(|format| {
             let mut bytes = random_weights(format, [2 * WEIGHTS[0], WEIGHTS[1]]);
             // This leaves the first row's halves and floats at most one bit of exponent.
@@ -150,16 +165,20 @@ impl Answers {
         answers
     }
 
-    fn matrix(&self, format: WeightFormat, expert: usize) -> StoredMatrix<'_> {
+    fn matrix(&self, format: WeightFormat, expert: usize, rows: usize) -> StoredMatrix<'_> {
         let both = &self.weights[format as usize];
-        StoredMatrix::new(format, &both[expert * both.len() / 2..][..both.len() / 2], WEIGHTS[1])
+        let row_bytes = both.len() / (2 * WEIGHTS[0]);
+        StoredMatrix::new(format, &both[expert * both.len() / 2..][..rows * row_bytes], WEIGHTS[1])
     }
 
     fn on_cpu(&self, case: &Case, expert: usize, rows: Range<usize>) -> Vec<f32> {
         let [outputs, terms] = case.shape();
         let x = Matrix::new(&self.inputs, WEIGHTS[1]).part(rows, 0..terms);
-        let matrices: Vec<_> =
-            case.formats.iter().map(|format| self.matrix(*format, expert)).collect();
+        let matrices: Vec<_> = case
+            .formats
+            .iter()
+            .map(|format| self.matrix(*format, expert, case.matrix_rows))
+            .collect();
         let (mut results, scratch) =
             (vec![0.0; x.rows() * outputs], &mut ProjectionScratch::default());
         let (mut thread_pool, throttle) =
@@ -180,6 +199,10 @@ impl Answers {
             }
         };
         computed.expect("nothing stops an unthrottled product");
+        if let Some(bias) = case.bias() {
+            let biases = self.inputs[bias].iter().cycle();
+            results.iter_mut().zip(biases).for_each(|(result, bias)| *result += bias);
+        }
         results
     }
 }
@@ -187,8 +210,9 @@ impl Answers {
 impl ProductAnswers {
     pub(super) fn new(device: &Arc<LoadedDevice>) -> Self {
         let on = GpuStream::new(device, VariantMode::SelfTest(Variant::Baseline));
-        let upload =
-            |format| on.stacked_weights(&[0, 1].map(|expert| ANSWERS.matrix(format, expert)));
+        let upload = |format| {
+            on.stacked_weights(&[0, 1].map(|expert| ANSWERS.matrix(format, expert, WEIGHTS[0])))
+        };
         let segments = |(case, _): &(Case, _)| {
             let half = case.rows.len() as u32 / 2;
             [1, 0, half, 0, half, half, 0, 0, 0]
@@ -215,7 +239,10 @@ impl ProductAnswers {
         for (index, (case, place)) in ANSWERS.cases.iter().enumerate() {
             let [outputs, terms] = case.shape();
             let x = inputs.matrix(WEIGHTS[1]).row_range(case.rows.clone()).column_range(0..terms);
-            let views = case.formats.iter().map(|format| weights[*format as usize].view());
+            let views = case
+                .formats
+                .iter()
+                .map(|format| weights[*format as usize].view().row_range(0..case.matrix_rows));
             on.mode = VariantMode::SelfTest(variants[case.kernel as usize]);
             let out = results.slice(place.clone(), outputs);
             if case.has_experts {
@@ -223,7 +250,9 @@ impl ProductAnswers {
                 let segments = ExpertSegments { list, rows_max: case.rows.len() / 2 };
                 on.project_experts(x, segments, views, groups, out);
             } else {
-                on.multiply_as(case.kind, x, &Vec::from_iter(views), groups, out);
+                let bias = case.bias().map(|range| inputs.slice(range.clone(), range.len()));
+                let layers: Vec<_> = views.map(|view| (view, bias)).collect();
+                on.multiply_as(case.kind, x, &layers, groups, out);
             }
         }
         let mut found = vec![0.0; results.len()];

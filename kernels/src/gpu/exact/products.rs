@@ -197,8 +197,9 @@ impl GpuStream {
             };
             // A rehearsal has no valid segments, so products of experts are compared at their first use.
             if segments.is_none() {
-                let weights = (ProductKind::Projection, layers.iter().map(|of| of.0));
-                self.compare_if_rehearsing(weights, tokens, |rows| describe(rows, rows));
+                self.compare_if_rehearsing((ProductKind::Projection, layers), tokens, |rows| {
+                    describe(rows, rows)
+                });
             }
             let Some(product) = describe(out.rows(), tokens) else {
                 baseline(out);
@@ -274,7 +275,7 @@ impl GpuStream {
             layout,
         };
         let kind = ProductKind::Int8 { is_transposed };
-        self.compare_if_rehearsing((kind, [weights].into_iter()), x.rows(), |rows| {
+        self.compare_if_rehearsing((kind, &[(weights, bias)]), x.rows(), |rows| {
             Some(describe(rows))
         });
         self.run_product(describe(x.rows()), out, |variant, out| match variant {

@@ -104,7 +104,8 @@ fn time_variants(
         (on.synthetic_weights(format, shape), on.synthetic_operands(rows, shape));
     let [baseline, tuned] = [Variant::Baseline, Variant::Tuned].map(|variant| {
         on.mode = VariantMode::SelfTest(variant);
-        let mut queue = || on.multiply_synthetic(kind, &[weights.view()], (&mut operands, rows));
+        let mut queue =
+            || on.multiply_synthetic(kind, &[(weights.view(), None)], (&mut operands, rows));
         // The rehearsal allocates the scratch memory, which the first run would otherwise wait for.
         on.set_rehearsing(true);
         queue();

@@ -24,7 +24,7 @@ const WIDE: usize = 128;
 const REQUANTISED_BYTES_MAX: usize = 64 << 20;
 
 /// A matrix of weights, with the bias of its outputs.
-pub(super) type Layer<'a> = (WeightsView<'a>, Option<DeviceMatrix<'a>>);
+pub type Layer<'a> = (WeightsView<'a>, Option<DeviceMatrix<'a>>);
 
 /// The left factor of a product, in floats or in quantised groups.
 #[derive(Debug, Clone, Copy)]

@@ -12,8 +12,9 @@ use super::arrays::{DeviceArray, DeviceMatrix, dimension};
 use super::loaded::DeviceError;
 use super::products::{DeviceProduct, ProductOutput};
 use super::stream::GpuStream;
+use super::tuned_products::Layer;
 use super::variants::ProductKind;
-use super::weights::{DeviceWeights, WeightsView};
+use super::weights::DeviceWeights;
 use crate::exact::{StoredMatrix, WeightFormat};
 use crate::gpu::DriverError;
 
@@ -37,15 +38,15 @@ pub struct SyntheticOperands {
 impl ProductKind {
     /// Returns the outputs and the terms of the product with matrices that share their inputs.
     #[must_use]
-    pub fn shape(self, weights: &[WeightsView<'_>]) -> [usize; 2] {
-        let shape = |of: &WeightsView<'_>| match self {
+    pub fn shape(self, layers: &[Layer<'_>]) -> [usize; 2] {
+        let shape = |(of, _): &Layer<'_>| match self {
             Self::Float { is_transposed: false } | Self::Int8 { is_transposed: false } => {
                 [of.columns(), of.rows()]
             }
             Self::Projection | Self::Float { .. } | Self::Int8 { .. } => [of.rows(), of.columns()],
         };
-        let terms = weights.first().map_or(0, |first| shape(first)[1]);
-        [weights.iter().map(|of| shape(of)[0]).sum(), terms]
+        let terms = layers.first().map_or(0, |first| shape(first)[1]);
+        [layers.iter().map(|of| shape(of)[0]).sum(), terms]
     }
 }
 
@@ -73,46 +74,46 @@ impl GpuStream {
         SyntheticOperands { inputs, stride, terms, groups: DeviceArray::default(), out }
     }
 
-    /// Queues the product of `rows` synthetic inputs with matrices that share their inputs.
+    /// Queues the product of `rows` synthetic inputs with some matrices, plus their biases.
     pub fn multiply_synthetic(
         &self,
         kind: ProductKind,
-        weights: &[WeightsView<'_>],
+        layers: &[Layer<'_>],
         (operands, rows): (&mut SyntheticOperands, usize),
     ) {
         let SyntheticOperands { inputs, stride, terms, groups, out } = operands;
         assert!((rows - 1) * *stride + *terms <= inputs.len(), "the inputs have these rows");
         let mut x = inputs.slice(0..*terms, *terms);
         (x.rows, x.stride) = (dimension(rows), dimension(*stride));
-        let [outputs, _] = kind.shape(weights);
-        self.multiply_as(kind, x, weights, groups, out.slice(0..rows * outputs, outputs));
+        let [outputs, _] = kind.shape(layers);
+        self.multiply_as(kind, x, layers, groups, out.slice(0..rows * outputs, outputs));
     }
 
-    /// Writes the products of `x` with each of the matrices to consecutive columns of `out`.
+    /// Writes the products of `x` with each of the matrices, plus its bias, to consecutive columns of `out`.
     pub(super) fn multiply_as(
         &self,
         kind: ProductKind,
         x: DeviceMatrix<'_>,
-        weights: &[WeightsView<'_>],
+        layers: &[Layer<'_>],
         groups: &mut DeviceArray<u32>,
         out: DeviceMatrix<'_>,
     ) {
         let mut end = 0;
-        let parts = weights.iter().map(|&of| {
+        let parts = layers.iter().map(|&of| {
             let start = end;
             end += kind.shape(&[of])[0];
             (of, out.column_range(start..end))
         });
         match kind {
             ProductKind::Projection => {
-                self.project(x, weights.iter().map(|of| (*of, None)), groups, out);
+                self.project(x, layers.iter().copied(), groups, out);
             }
-            ProductKind::Float { is_transposed } => parts.for_each(|(of, out)| {
+            ProductKind::Float { is_transposed } => parts.for_each(|((of, bias), out)| {
                 let product = DeviceProduct::of(x, of, is_transposed);
-                self.multiply(product, ProductOutput::Overwrite(None), out);
+                self.multiply(product, ProductOutput::Overwrite(bias), out);
             }),
-            ProductKind::Int8 { is_transposed } => parts.for_each(|(of, out)| {
-                self.multiply_int8(x, (of, is_transposed), None, groups, out);
+            ProductKind::Int8 { is_transposed } => parts.for_each(|((of, bias), out)| {
+                self.multiply_int8(x, (of, is_transposed), bias, groups, out);
             }),
         }
     }
