@@ -168,7 +168,7 @@ fn tuned_kernels_that_the_driver_rejects_or_that_crash_leave_the_baseline() {
     assert!(error.contains("set MATRIXAI_GPU_KERNELS=baseline"), "{error}");
     // The initialisation resets the mock's devices, as the start of a process does.
     matrixai_kernels::gpu::list_gpus(Some(&driver.library())).unwrap();
-    let gpu = qualify(0, 1.0, false).unwrap();
+    let gpu = ExactGpu::open_baseline(0, 1.0).unwrap();
     assert!(gpu.variants().iter().all(|choice| choice.reason == ChoiceReason::Forced));
 }
 

@@ -98,8 +98,8 @@ fn cases() -> Vec<Case> {
         case(TensorCores, projection, &[Q8_0, Q4K, Q6K], 0..WIDE_TOKENS),
         experts(TensorCores, Q4K, 0..2 * NARROW_TOKENS),
         // A whole panel has no padding, so every word of its requantised form matters.
-        Case { matrix_rows: PANEL_ROWS, ..case(Int8, int8(true), &[F16], 1..2) },
-        case(Int8, int8(true), &[Bf16], 0..NARROW_TOKENS),
+        Case { matrix_rows: PANEL_ROWS, ..case(Int8, int8(true), &[Bf16], 1..2) },
+        case(Int8, int8(true), &[F16], 0..NARROW_TOKENS),
         case(Int8, int8(false), &[Q4K], 0..NARROW_TOKENS),
     ]
 }
@@ -142,11 +142,8 @@ impl Answers {
         inputs[BIAS_ROW * width] = 0.0;
         let weights = WeightFormat::ALL.map(|format| {
             let mut bytes = random_weights(format, [2 * WEIGHTS[0], WEIGHTS[1]]);
-            // This leaves the first row's halves and floats at most one bit of exponent.
-            let first_row = bytes.len() / (2 * WEIGHTS[0]);
-            if format != WeightFormat::Mxfp4 {
-                bytes[..first_row].iter_mut().skip(1).step_by(2).for_each(|high| *high &= 0x80);
-            }
+            let row_bytes = bytes.len() / (2 * WEIGHTS[0]);
+            make_tiny(format, &mut bytes[..row_bytes]);
             bytes
         });
         let mut answers =
@@ -204,6 +201,20 @@ impl Answers {
             results.iter_mut().zip(biases).for_each(|(result, bias)| *result += bias);
         }
         results
+    }
+}
+
+/// Makes a row's weights about 2⁻³⁵ if its format has such numbers, and otherwise makes its halves
+/// subnormal. With the second token, its results or its products of scales are then subnormal.
+fn make_tiny(format: WeightFormat, row: &mut [u8]) {
+    if format == WeightFormat::Mxfp4 {
+        return row.iter_mut().step_by(format.block().1).for_each(|scale| *scale = 127 - 40);
+    }
+    for [low, high] in row.as_chunks_mut().0 {
+        (*low, *high) = match format {
+            WeightFormat::F32 | WeightFormat::Bf16 => (*low, *high & 0x80 | 0x2e),
+            _ => (*low & 6 | 1, *high & 0x80),
+        };
     }
 }
 

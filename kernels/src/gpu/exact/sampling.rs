@@ -73,7 +73,7 @@ pub(super) struct DeviceVariants {
     /// The large products of each kernel, and the steps, that remain before the next sample.
     products_left: PerKernel<usize>,
     steps_left: usize,
-    samples: usize,
+    samples: u32,
 }
 
 /// The state of a stream's present step.
@@ -235,14 +235,14 @@ impl DeviceVariants {
 }
 
 /// Counts one product or step, and returns whether it is sampled.
-const fn count_down(left: &mut usize, interval: usize, samples: &mut usize) -> bool {
+const fn count_down(left: &mut usize, interval: usize, samples: &mut u32) -> bool {
     if *left > 0 {
         *left -= 1;
         return false;
     }
     // A fixed interval could be a multiple of a model's products, and always meet the same one.
-    *samples += 1;
-    *left = interval + *samples % 61;
+    *samples = samples.wrapping_add(1);
+    *left = interval + (samples.wrapping_mul(0x9e37_79b9) >> 26) as usize;
     true
 }
 
