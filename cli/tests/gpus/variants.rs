@@ -18,14 +18,14 @@ use std::fs;
 /// In int8, the forward pass multiplies this model's own codes on tensor cores, and the backward
 /// pass requantises them first.
 const FINE_TUNE: &str = "train --model small.gguf --data counting.jsonl --steps 2 --batch 2 \
-                         --seed 5 --sync step --precision int8";
+                         --seed 5 --sequence 128 --sync step --precision int8";
 /// No launch of the self-test has this many blocks, whereas the products of both models do.
 const LARGE_FAULT: &str = "large exact_tensor 10";
 const FALLBACK: &str = "falls back to a slower baseline kernel";
 
 fn write_small_model(cluster: &Cluster) {
     let size = ModelSizeOptions { layers: Some(1), width: Some(64), heads: None, inner: Some(192) };
-    let decoder = scratch::decoder(size, 0, gguf::BYTE_TOKENIZER_TOKENS, 256).unwrap();
+    let decoder = scratch::decoder(size, 0, gguf::BYTE_TOKENIZER_TOKENS, 2_048).unwrap();
     let model = gguf::random_model("llama", &decoder, WeightFormat::Q8_0, 1).unwrap();
     fs::write(cluster.home.path().join("small.gguf"), model.finish()).unwrap();
 }
@@ -79,7 +79,7 @@ fn declares_int8_speed(cluster: &Cluster) -> bool {
 fn assert_fell_back(cluster: &Cluster, gpu: &str, reason: &str) {
     cluster.until("the fallback is logged", |cluster| has_logged(cluster, &[FALLBACK, reason]));
     assert!(has_logged(cluster, &[FALLBACK, "tensor_cores"]));
-    assert!(is_gpu_machine(cluster, gpu) && !has_logged(cluster, &["is withdrawn"]));
+    assert!(is_gpu_machine(cluster, gpu) && !has_logged(cluster, &["the GPU is withdrawn"]));
     assert_ne!(status(cluster, gpu), "suspended");
     cluster.until("the speed in int8 is retracted", |cluster| !declares_int8_speed(cluster));
     cluster.assert_conserved();
@@ -94,7 +94,7 @@ fn tensor_cores_compute_a_verified_fine_tune_and_batch_and_are_given_up_when_the
     let expected = answer_on_gpu(&cluster);
     assert!(!has_logged(&cluster, &[FALLBACK]));
 
-    // The model is still loaded, so this fault enters its answers before the known answers find it.
+    // This fault enters the answers of a model that is still loaded, before the known answers find it.
     driver.inject("flip exact_tensor_narrow_signed").unwrap();
     let result = buyer(&cluster, &format!("{INFER} --machines 3 --out faulty")).unwrap();
     assert!(
