@@ -43,8 +43,9 @@ EXACT_KERNEL exact_norm(View x, Norm norm, View y, View unit, Real *factors) {
 }
 
 // Works like `exact_norm` with a block for each head, which must consist of at most 2,048 aligned
-// quads. If `update` is present, it is first added to `x` in place.
-EXACT_KERNEL exact_norm_staged(View x, View update, Norm norm, View y, View unit, Real *factors) {
+// quads. If `update` is present, it is first added to `x` in place. Without the bound of two blocks,
+// the assembler for Blackwell would spill registers to make room for a third.
+KERNEL void __launch_bounds__(THREADS, 2) exact_norm_staged(View x, View update, Norm norm, View y, View unit, Real *factors) {
     BLOCK_SHARED(StagedPieces, staged);
     u32 heads = x.columns / norm.width, row = blockIdx.x / heads, first = blockIdx.x % heads * norm.width;
     auto each_quad = [&](auto work) { StagedPieces::each_quad(0, norm.width, work); };
