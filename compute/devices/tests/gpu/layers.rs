@@ -285,22 +285,28 @@ fn experts_of_one_layer_may_mix_floating_point_formats_but_not_quantised_ones() 
     assert!(matches!(error, ModelLoadError::MixedExperts(_)), "{error}");
 }
 
+/// Returns a model with one Gated DeltaNet of this shape, and one attention layer.
+fn with_delta_net(value_heads: u32, [key_width, value_width]: [u32; 2], taps: u32) -> Trial {
+    let mut trial = sample("Gated DeltaNet");
+    let Decoder { layers, features, .. } = &mut trial.decoder;
+    (*layers, features.layer_kinds) = (2, vec![0, 1]);
+    let (key_heads, is_converted) = (1, false);
+    let net = DeltaNet { key_heads, value_heads, key_width, value_width, taps, is_converted };
+    features.extensions.mixers[0] = Mixer::DeltaNet(net);
+    trial
+}
+
+#[test]
+fn a_gated_delta_net_with_more_warps_than_multiprocessors() {
+    let trial = with_delta_net(40, [128, 128], 4);
+    check_file("160 warps", (&trial.decoder, &trial.weights()), 2);
+}
+
 #[test]
 fn checkpoints_within_a_chunk_continue_like_the_chunk() {
     // The first shape has its state in registers, and the last spans several segments and blocks in shared memory.
     for (key_width, value_width, taps) in [(128, 40, 4), (3, 5, 1), (200, 33, 8)] {
-        let mut trial = sample("Gated DeltaNet");
-        let Decoder { layers, features, .. } = &mut trial.decoder;
-        (*layers, features.layer_kinds) = (2, vec![0, 1]);
-        let is_converted = false;
-        features.extensions.mixers[0] = Mixer::DeltaNet(DeltaNet {
-            key_heads: 1,
-            value_heads: 2,
-            key_width,
-            value_width,
-            taps,
-            is_converted,
-        });
+        let trial = with_delta_net(2, [key_width, value_width], taps);
         let (file, text) = (trial.weights(), tokens(3, 38));
         assert_agreement(&format!("keys of {key_width}"), |device| {
             let mut model = load(device, &trial.decoder, &file);
