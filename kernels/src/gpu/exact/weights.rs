@@ -131,7 +131,8 @@ impl GpuStream {
         let (format, shape @ [rows, columns]) = describe(&matrices[0]);
         assert!(matrices.iter().all(|of| describe(of) == (format, shape)), "the experts are alike");
         let (row_bytes, mut words) = (row_bytes(format, columns), DeviceArray::default());
-        let padded = if format == WeightFormat::F32 { rows } else { rows.next_multiple_of(PANEL_ROWS) };
+        let padded =
+            if format == WeightFormat::F32 { rows } else { rows.next_multiple_of(PANEL_ROWS) };
         self.fit(&mut words, matrices.len() * padded * row_bytes / 4);
         let (mut pending, mut address) = (Vec::new(), words.address());
         for matrix in matrices {

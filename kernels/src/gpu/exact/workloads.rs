@@ -131,8 +131,8 @@ impl GpuStream {
     ) -> Result<Duration, DeviceError> {
         let events = [(); 2].map(|()| {
             let mut event = ptr::null_mut();
-            // SAFETY: the driver writes one handle.
             self.attempt(|| {
+                // SAFETY: the driver writes one handle.
                 Ok(DriverError::check(unsafe { sys::cuEventCreate(&raw mut event, 0) })?)
             });
             event
