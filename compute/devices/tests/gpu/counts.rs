@@ -63,7 +63,7 @@ fn is_full() -> bool {
 /// Prints a line that the test harness would hide, if figures are being recorded.
 fn publish(figures: &Value) {
     if is_full() {
-        writeln!(std::io::stdout(), "\n{figures}").unwrap();
+        std::io::stdout().write_all(format!("\n{figures}\n").as_bytes()).unwrap();
     }
 }
 

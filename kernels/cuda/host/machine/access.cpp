@@ -156,8 +156,8 @@ bool decode_transfer(Decoder &decoder, bool stores) {
     for (Text name : Decoder::elements(decoder.argument(stores))) values.push_back(decoder.operand(name, bytes == 8));
     if (values.size() != elements || bytes * elements > 16) reject("the vector has the wrong number of elements");
     if (stores) inputs.insert(inputs.end(), values.begin(), values.end()), values.clear();
+    bool is_uniform = space == Space::PARAMETER && base.is_constant;
     auto pick = [&](auto signed_zero, auto unsigned_zero) {
-        bool is_uniform = space == Space::PARAMETER && base.is_constant;
         return decoder.type()[0] == 's' ? transfer_handler<decltype(signed_zero)>(stores, is_uniform)
                                         : transfer_handler<decltype(unsigned_zero)>(stores, is_uniform);
     };
