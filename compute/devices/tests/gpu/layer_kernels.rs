@@ -49,7 +49,8 @@ fn the_decay_of_a_state() {
         columns: DeltaColumns { query: 0, key: 0, value: 0, gate: 0, beta: 0, decay: 1 + index },
         key_width: 1,
         taps: vec![1.0; 3],
-        rate: [-3.0, -0.7, -41.0][index % 3] / x.min(80.0).exp().ln_1p().max(1e-30),
+        // The divisor is close to the softplus.
+        rate: [-3.0, -0.7, -41.0][index % 3] / x.max(logistic(*x)).max(1e-30),
         bias: 0.0,
         norm: vec![1.0],
         epsilon: 1e-6,
