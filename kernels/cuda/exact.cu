@@ -6,7 +6,7 @@
 // The definition fixes the order of every sum, so threads divide the outputs and never a chain.
 // Tensor cores cannot multiply floats here, because they do not specify their rounding.
 //
-// This code has never run on a GPU. The estimates in the headers are calculated from data sheets:
+// The estimates in the headers are calculated from data sheets:
 //
 //              FP32 FMA       dp4a         DRAM
 //   T4         8.1 Top/s      32 Top/s     320 GB/s

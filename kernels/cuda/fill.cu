@@ -7,7 +7,7 @@
 // on an H100 (16.7), which is a thirtieth to a tenth of the product at its peak. Writing them to
 // memory takes 0.10, 0.02, 0.03 and 0.01 ms, so the kernel is memory bound.
 //
-// This code has never run on a GPU. The rates come from data sheets, and the rest is calculated.
+// The rates come from data sheets, and the rest is calculated.
 #include "common.cuh"
 
 // Converts a word into a float in [-0.5, 0.5) with a full mantissa.

@@ -15,7 +15,7 @@
 // On the H100, `mma.sync` reaches only about 60% of the peak. Without tensor cores, an instruction
 // does four multiplications, which gives at most 4 x the fp32 rate: 32, 78, 330 and 268 T/s.
 //
-// This code has never run on a GPU. The peaks come from data sheets, and the rest is calculated.
+// The peaks come from data sheets, and the rest is calculated.
 #include "mma.cuh"
 #include "simt.cuh"
 

@@ -12,7 +12,7 @@
 //   RTX 4090   1008         25          187                     1.5
 //   H100 SXM   3350         84          187                     1.5
 //
-// This code has never run on a GPU. The bandwidths come from data sheets, and the rest is
+// The bandwidths come from data sheets, and the rest is
 // calculated.
 #include "common.cuh"
 

@@ -5,8 +5,6 @@
 // 624, 661 and 1979 for int8 on tensor cores (`mma.sync` reaches about 60% of the last); 32, 78,
 // 330 and 268 for `dp4a`; 8.1, 19.5, 82.6 and 66.9 for fused fp32; and half of that for unfused
 // fp32.
-//
-// This code has never run on a GPU.
 #include "simt.cuh"
 
 // Each warp has 16 independent accumulators of 16 x 8, which gives 16 * 8192 operations

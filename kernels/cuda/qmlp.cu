@@ -10,7 +10,7 @@
 // 661 and 1979 T/s. Class S (b = 256, d = 1024) has 8 tiles, so it occupies only 8 of 40, 108, 128
 // or 132 multiprocessors and measures latency.
 //
-// This code has never run on a GPU. The peaks come from data sheets, and the rest is calculated.
+// The peaks come from data sheets, and the rest is calculated.
 #include "mma.cuh"
 #include "simt.cuh"
 

@@ -6,7 +6,7 @@
 // 16 bytes.
 #pragma once
 
-// The number of terms whose weights a warp has in flight.
+// The number of terms whose weights a warp has in flight, which is half as many in f32.
 constexpr u32 FLOAT_STEP = 64;
 
 template <u32 TOKENS> struct FloatVectorMemory {
@@ -21,7 +21,7 @@ template <Format FORMAT> INLINE Real add_term(Real chain, Real x, u32 word, u32 
 }
 
 template <Format FORMAT, u32 TOKENS> INLINE void multiply_float_vector(FloatVectorMemory<TOKENS> &memory, const Projection &p) {
-    constexpr u32 PER_WORD = FORMAT == F32 ? 1 : 2, FIELDS = FLOAT_STEP / PER_WORD / 4, FIELD_STRIDE = FORMAT == F32 ? 1 : PANEL_ROWS;
+    constexpr u32 PER_WORD = FORMAT == F32 ? 1 : 2, STEP = FLOAT_STEP / 2 * PER_WORD, FIELDS = STEP / PER_WORD / 4, FIELD_STRIDE = FORMAT == F32 ? 1 : PANEL_ROWS;
     Tile<PANEL_ROWS, TOKENS> tile(p);
     if (tile.is_empty) return;
     u32 lane = own_lane(), warp = own_warp();
@@ -32,19 +32,19 @@ template <Format FORMAT, u32 TOKENS> INLINE void multiply_float_vector(FloatVect
         u32 first = round + warp * CHAIN, end = min(p.terms, first + CHAIN);
         Real chains[TOKENS] = {};
 #pragma unroll 1
-        for (u32 term = first; term < end; term += FLOAT_STEP) {
+        for (u32 term = first; term < end; term += STEP) {
             uint4 fields[FIELDS];
-            const uint4 *at = row + term / FLOAT_STEP * FIELDS * FIELD_STRIDE;
+            const uint4 *at = row + term / STEP * FIELDS * FIELD_STRIDE;
 #pragma unroll
             for (u32 i = 0; i < FIELDS; i++) fields[i] = at[i * FIELD_STRIDE];
 #pragma unroll
             for (u32 token = 0; token < TOKENS; token++) {
                 const Real *x = (const Real *)(tile.x + (u64)min(token, tile.out.rows - 1) * p.x_row_bytes) + term + lane;
-                memory.x[warp][token][lane] = x[0], memory.x[warp][token][WARP + lane] = x[WARP];
+                for (u32 i = 0; i < STEP; i += WARP) memory.x[warp][token][i + lane] = x[i];
             }
             __syncwarp();
 #pragma unroll
-            for (u32 i = 0; i < FLOAT_STEP; i += 4)
+            for (u32 i = 0; i < STEP; i += 4)
 #pragma unroll
                 for (u32 token = 0; token < TOKENS; token++) {
                     float4 four = *(const float4 *)&memory.x[warp][token][i];

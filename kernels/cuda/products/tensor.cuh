@@ -10,9 +10,9 @@
 // The warps form rows of ACROSS, and each computes 16 HEIGHT outputs for 8 WIDTH tokens.
 template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
     static constexpr u32 OUTPUTS = WARPS / ACROSS * HEIGHT * 16, TOKENS = ACROSS * WIDTH * 8;
-    // Each thread unpacks one group of weights in each stage, and copies some 16-byte chunks of tokens.
+    // Each thread unpacks one group of weights in each stage, and copies as many 16-byte chunks of one token as a group has.
     static constexpr u32 GROUPS = THREADS / OUTPUTS, GROUP_CHUNKS = sizeof(ActivationGroup) / 16;
-    static constexpr u32 TOKEN_CHUNKS = GROUPS * GROUP_CHUNKS, OWN_CHUNKS = TOKENS * TOKEN_CHUNKS / THREADS;
+    static_assert(TOKENS == OUTPUTS);
     static constexpr u32 RUNS = STEPS == HALVES ? 2 : 1;
 
     struct Stage {
@@ -74,25 +74,22 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
         // Only requantised weights are multiplied in parts.
         each_result([&](u32 token, u32 output, Real &chain) { chain = STEPS == SIGNED ? tile.start(p, token, output) : Real(0); });
 
-        // The places of missing outputs and tokens keep arbitrary values, which reach no result.
-        u32 row = threadIdx.x % OUTPUTS, own_group = threadIdx.x / OUTPUTS;
-        auto each_chunk = [&](u32 first, auto work) {
-#pragma unroll
-            for (u32 n = 0; n < OWN_CHUNKS; n++) {
-                u32 token = (n * THREADS + threadIdx.x) / TOKEN_CHUNKS, chunk = (n * THREADS + threadIdx.x) % TOKEN_CHUNKS;
-                if (token < tile.out.rows && first + chunk / GROUP_CHUNKS < groups) work(n, token, chunk);
-            }
-        };
+        // The places of missing outputs keep arbitrary values, which reach no result.
+        u32 row = threadIdx.x % OUTPUTS, own_group = threadIdx.x / OUTPUTS, token = threadIdx.x / GROUPS, first_chunk = threadIdx.x % GROUPS;
+        const uint4 *x = (const uint4 *)(tile.x + (u64)token * p.x_row_bytes) + first_chunk;
+        u32 row_groups = row < tile.weights.rows ? groups : 0, token_chunks = token < tile.out.rows ? groups * GROUP_CHUNKS : 0;
 
         // Each round fetches the stage that starts at group `first`, and multiplies the one before it.
         for (u32 first = 0, side = 0;; first += GROUPS, side ^= 1) {
             StoredGroup stored = {};
-            uint4 chunks[OWN_CHUNKS] = {};
+            uint4 chunks[GROUP_CHUNKS] = {};
             u32 group = first + own_group;
-            bool has_weights = row < tile.weights.rows && group < groups;
+            bool has_weights = group < row_groups;
             if (has_weights)
                 with_format<STEPS>(p.format, [&](Format format) { fetch_group(format, tile.weights, opaque(row), group / BLOCK_GROUPS, group % BLOCK_GROUPS, stored); });
-            each_chunk(first, [&](u32 n, u32 token, u32 chunk) { chunks[n] = ((const uint4 *)(tile.x + (u64)token * p.x_row_bytes))[first * GROUP_CHUNKS + chunk]; });
+#pragma unroll
+            for (u32 n = 0; n < GROUP_CHUNKS; n++)
+                if (first * GROUP_CHUNKS + first_chunk + n * GROUPS < token_chunks) chunks[n] = (x + first * GROUP_CHUNKS)[n * GROUPS];
 
             if (first > 0 && tile.has(first_token, first_output)) {
                 const Stage &ready = stages[side ^ 1];
@@ -109,7 +106,11 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
                 with_format<STEPS>(p.format, [&](Format format) { unpacked = unpack_group(format, stored, group % BLOCK_GROUPS); });
                 next.weights[own_group][row] = unpacked;
             }
-            each_chunk(first, [&](u32 n, u32 token, u32 chunk) { ((uint4 *)&next.tokens[chunk / GROUP_CHUNKS][token])[chunk % GROUP_CHUNKS] = chunks[n]; });
+#pragma unroll
+            for (u32 n = 0; n < GROUP_CHUNKS; n++) {
+                u32 chunk = first_chunk + n * GROUPS;
+                ((uint4 *)&next.tokens[chunk / GROUP_CHUNKS][token])[chunk % GROUP_CHUNKS] = chunks[n];
+            }
             __syncthreads();
         }
         each_result([&](u32 token, u32 output, Real &chain) { tile.finish(token, output, chain); });
