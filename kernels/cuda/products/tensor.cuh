@@ -27,22 +27,18 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
         u32 lane = own_lane(), b[(WIDTH + 1) / 2][4];
 #pragma unroll
         for (u32 j = 0; j < WIDTH; j += 2) load_fragments(b[j / 2], &tokens[8 * j + lane % 8 + (WIDTH > 1 ? lane / 16 * 8 : 0)].codes[lane / 8 % 2 * 4]);
-        TokenScaling token_scalings[WIDTH][2];
 #pragma unroll
-        for (u32 j = 0; j < WIDTH; j++)
+        for (u32 run = 0; run < RUNS; run++) {
+            TokenScaling token_scalings[WIDTH][2];
 #pragma unroll
-            for (u32 e = 0; e < 2; e++) token_scalings[j][e] = TokenScaling::of(tokens[8 * j + lane % 4 * 2 + e]);
+            for (u32 j = 0; j < WIDTH; j++)
 #pragma unroll
-        for (u32 i = 0; i < HEIGHT; i++) {
-            u32 a[4];
-            load_fragments(a, &weights[16 * i + lane % 16].codes[lane / 16 * 4]);
-            Scaling scalings[2][RUNS];
+                for (u32 e = 0; e < 2; e++) token_scalings[j][e] = TokenScaling::of(tokens[8 * j + lane % 4 * 2 + e]);
 #pragma unroll
-            for (u32 e = 0; e < 2; e++)
-#pragma unroll
-                for (u32 run = 0; run < RUNS; run++) scalings[e][run] = weights[16 * i + 8 * e + lane / 4].halves[run];
-#pragma unroll
-            for (u32 run = 0; run < RUNS; run++)
+            for (u32 i = 0; i < HEIGHT; i++) {
+                u32 a[4];
+                load_fragments(a, &weights[16 * i + lane % 16].codes[lane / 16 * 4]);
+                Scaling scalings[2] = {weights[16 * i + lane / 4].halves[run], weights[16 * i + 8 + lane / 4].halves[run]};
 #pragma unroll
                 for (u32 j = 0; j < WIDTH; j++) {
                     int sums[4];
@@ -51,9 +47,10 @@ template <Steps STEPS, u32 ACROSS, u32 HEIGHT, u32 WIDTH> struct TensorTile {
                     else sum_group(sums, a, own[0], own[1]);
 #pragma unroll
                     for (u32 e = 0; e < 4; e++)
-                        chains[i][j][e] = extend_chain<STEPS>(chains[i][j][e], unbiased(sums[e]), scalings[e / 2][run], token_scalings[j][e % 2], run);
+                        chains[i][j][e] = extend_chain<STEPS>(chains[i][j][e], unbiased(sums[e]), scalings[e / 2], token_scalings[j][e % 2], run);
                 }
-            // Without this limit, the assembler starts so many products at once that it spills their sums.
+            }
+            // Without this limit, the assembler starts the products of both halves at once, and spills their sums.
             if (STEPS == HALVES && HEIGHT > 1) __syncwarp();
         }
     }

@@ -4,8 +4,9 @@
 use std::iter;
 
 use super::arrays::{DeviceArray, DeviceMatrix, dimension};
+use super::launch_list::THREADS;
 use super::rows::{half_warps, has_quads, strips};
-use super::stream::{GpuStream, THREADS};
+use super::stream::GpuStream;
 use crate::exact::PAGE_TOKENS;
 
 /// The number of rows of a tile, and of the elements of a head that a block sums when it decodes.

@@ -12,9 +12,10 @@ use crate::cuda::memory::LockedBuffer;
 use crate::cuda::sys;
 
 use super::arrays::DeviceMatrix;
+use super::launch_list::THREADS;
 use super::sampling::{Decision, VariantMode};
 use super::step_state::{ChecksumDifferences, Comparisons};
-use super::stream::{GpuStream, THREADS};
+use super::stream::GpuStream;
 use super::variants::{PerKernel, TunedKernel, TunedProduct, Variant};
 
 const KERNELS: usize = TunedKernel::ALL.len();

@@ -2,8 +2,9 @@
 //! (`cuda/layers/delta.cuh`).
 
 use super::arrays::{DeviceArray, DeviceMatrix, dimension};
+use super::launch_list::THREADS;
 use super::rows::half_warps;
-use super::stream::{GpuStream, THREADS};
+use super::stream::GpuStream;
 use crate::exact::DeltaHead;
 use matrixai_protocol::language::DELTA_WIDTH_MAX;
 

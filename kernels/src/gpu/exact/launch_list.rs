@@ -7,9 +7,15 @@ use std::ptr;
 
 use crate::cuda::sys::{self, CUDA_KERNEL_NODE_PARAMS, CUstream};
 
-use super::arrays::dimension;
-use super::stream::{Argument, THREADS};
 use crate::gpu::DriverError;
+
+/// The number of threads in every block (`THREADS` in `cuda/exact/real.cuh`).
+pub(super) const THREADS: usize = 256;
+
+/// A value that is passed to a kernel. Its layout must be that of the kernel's parameter. It should
+/// have no implicit padding, whose arbitrary bytes would make equal launches appear to differ.
+pub(super) trait Argument {}
+impl<T: Copy> Argument for T {}
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct LaunchList {
@@ -88,7 +94,7 @@ impl LaunchList {
             gridDimX: x,
             gridDimY: y,
             gridDimZ: z,
-            blockDimX: dimension(THREADS),
+            blockDimX: THREADS as u32,
             blockDimY: 1,
             blockDimZ: 1,
             sharedMemBytes: 0,

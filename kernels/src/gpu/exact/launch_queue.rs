@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use crate::cuda::sys::CUstream;
 
 use super::graphs::GraphCache;
-use super::launch_list::LaunchList;
-use super::stream::Argument;
+use super::launch_list::{Argument, LaunchList};
 use crate::gpu::DriverError;
 
 /// The length of a step's first graph, which keeps the device busy while the host queues the rest.

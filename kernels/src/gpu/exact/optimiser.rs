@@ -2,8 +2,9 @@
 //! (`cuda/exact/optimiser.cuh`).
 
 use super::arrays::{DeviceArray, dimension};
+use super::launch_list::THREADS;
 use super::rows::half_warps;
-use super::stream::{GpuStream, THREADS};
+use super::stream::GpuStream;
 use crate::exact::{AdamStep, PIECE};
 
 /// The trainable parameters with everything that AdamW and the integer gradients keep for them.

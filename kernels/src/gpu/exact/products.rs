@@ -1,7 +1,8 @@
 //! Matrix products, and the launches of their baseline (`cuda/exact/product.cuh` and `quantised.cuh`).
 
 use super::arrays::{DeviceArray, DeviceMatrix};
-use super::stream::{GpuStream, THREADS};
+use super::launch_list::THREADS;
+use super::stream::GpuStream;
 use super::tuned_products::{self, Activations, GROUP_WORDS, LAYERS_MAX, Layer};
 use super::variants::{ProductKind, TunedKernel, TunedProduct, Variant, WeightLayout};
 use super::weights::{ExpertSegments, WeightsView};

@@ -5,7 +5,8 @@
 use std::ops::RangeInclusive;
 
 use super::arrays::{DeviceArray, DeviceMatrix, dimension};
-use super::stream::{GpuStream, THREADS};
+use super::launch_list::THREADS;
+use super::stream::GpuStream;
 use super::weights::WeightsView;
 use crate::exact::Activation;
 

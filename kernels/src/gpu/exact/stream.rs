@@ -16,6 +16,7 @@ use crate::cuda::stream::{Stream, StreamFlags};
 use crate::cuda::sys::{self, CUresult, CUstream};
 
 use super::arrays::{Allocation, DeviceArray, DeviceMatrix, Word, dimension};
+use super::launch_list::Argument;
 use super::launch_queue::{LaunchQueue, lock};
 use super::loaded::{DeviceError, LoadedDevice};
 use super::sampling::VariantMode;
@@ -23,16 +24,9 @@ use super::step_state::Comparisons;
 use crate::gpu::DriverError;
 use crate::throttle::Stopped;
 
-/// The number of threads in every block (`THREADS` in `cuda/exact/real.cuh`).
-pub(super) const THREADS: usize = 256;
 /// The bounds of a stream's pinned memory. Larger copies are made in pieces.
 const PINNED_BYTES_MIN: usize = 1 << 20;
 const PINNED_BYTES_MAX: usize = 64 << 20;
-
-/// A value that is passed to a kernel. Its layout must be that of the kernel's parameter. It should
-/// have no implicit padding, whose arbitrary bytes would make equal launches appear to differ.
-pub(super) trait Argument {}
-impl<T: Copy> Argument for T {}
 
 /// A queue of work on one GPU. Its methods panic if the shapes of their operands do not agree.
 #[derive(Debug)]

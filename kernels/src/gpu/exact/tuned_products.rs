@@ -1,7 +1,8 @@
 //! The launches of the tuned products (`cuda/products.cu`).
 
 use super::arrays::{DeviceMatrix, dimension};
-use super::stream::{GpuStream, THREADS};
+use super::launch_list::THREADS;
+use super::stream::GpuStream;
 use super::variants::TunedKernel;
 use super::weights::{ExpertSegments, PANEL_ROWS, WeightsView};
 use crate::exact::{GROUP, WeightFormat};
