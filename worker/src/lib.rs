@@ -25,6 +25,7 @@ mod devices;
 mod disputes;
 mod enrolment;
 mod enrolment_request;
+mod features;
 mod hardware;
 mod identity;
 mod invitation;
@@ -77,14 +78,7 @@ use invitation::Invitation;
 use journal::Journal;
 use matrixai_proto::v1;
 use matrixai_protocol::access::TEAMS_RULES_VERSION;
-use matrixai_protocol::{
-    Hash,
-    ids::machine_id,
-    language::{
-        BUYER_REWARDS_RULES_VERSION, INT8_SPEEDUP_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION,
-    },
-    spec::EXTENDED_MODELS_RULES_VERSION,
-};
+use matrixai_protocol::{Hash, ids::machine_id};
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
@@ -474,30 +468,15 @@ async fn run_worker(
                 // Without a session, no coordinator would receive the declaration and the ledger
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
-                    let models_on_gpu = devices.gpu().is_some();
-                    let v1::Welcome {
-                        takes_features, takes_disputes: disputes, rules_version, ..
-                    } = *welcomes.borrow();
+                    let v1::Welcome { takes_features, takes_disputes, rules_version, .. } =
+                        *welcomes.borrow();
                     let has_teams = rules_version >= TEAMS_RULES_VERSION;
                     env.reports_cpu_time.store(has_teams, Ordering::Relaxed);
-                    let features = || v1::Features {
-                        models_on_gpu,
-                        disputes,
-                        training_options: disputes,
-                        storage: disputes,
-                        encryption: disputes,
-                        marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
-                        shares_inputs: disputes && config.artifacts.share,
-                        delegated_keys: has_teams,
-                        buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
-                        extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,
-                        int8_speed_percent: match rules_version {
-                            INT8_SPEEDUP_RULES_VERSION.. => devices.int8_speed_percent(),
-                            _ => 0,
-                        },
-                        ..arrays.containers.features()
-                    };
-                    declaration.set_features(takes_features.then(features));
+                    declaration.set_features(takes_features.then(|| {
+                        let (cluster, tasks) =
+                            ((rules_version, takes_disputes), arrays.containers.features());
+                        features::declared(cluster, &config, &devices, tasks)
+                    }));
                     handle
                         .mailbox
                         .send(agent::Event::Declared { report: declaration.for_status(now) })

@@ -22,7 +22,7 @@ const RENAMING: [&str; 29] = [
     "cli/client/src/catalog/download.rs",
     "cli/src/open/generation.rs",
     "coordinator/src/recovery.rs",
-    "kernels/src/gpu/mock.rs",
+    "kernels/src/gpu/mock/build.rs",
     "worker/src/run/array/access.rs",
     "worker/src/run/array/checkpoint/restoring.rs",
     "worker/src/run/array/container/environment.rs",

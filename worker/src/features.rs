@@ -1,0 +1,38 @@
+//! The features that a worker declares, which depend on what its cluster's rules accept.
+
+use crate::{config::Config, devices::Devices};
+use matrixai_proto::v1;
+use matrixai_protocol::{
+    access::TEAMS_RULES_VERSION,
+    language::{
+        BUYER_REWARDS_RULES_VERSION, INT8_SPEEDUP_RULES_VERSION, MARKED_ANSWERS_RULES_VERSION,
+    },
+    spec::EXTENDED_MODELS_RULES_VERSION,
+};
+
+/// Adds the worker's other features to those of its containers, for a cluster with this version of
+/// the rules that does or does not take disputes.
+pub(crate) fn declared(
+    (rules_version, disputes): (u32, bool),
+    config: &Config,
+    devices: &Devices,
+    containers: v1::Features,
+) -> v1::Features {
+    v1::Features {
+        models_on_gpu: devices.gpu().is_some(),
+        disputes,
+        training_options: disputes,
+        storage: disputes,
+        encryption: disputes,
+        marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
+        shares_inputs: disputes && config.artifacts.share,
+        delegated_keys: rules_version >= TEAMS_RULES_VERSION,
+        buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
+        extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,
+        int8_speed_percent: match rules_version {
+            INT8_SPEEDUP_RULES_VERSION.. => devices.int8_speed_percent(),
+            _ => 0,
+        },
+        ..containers
+    }
+}
