@@ -14,6 +14,7 @@ use crate::{
     },
     inference::{INFER, answered_here, choices, market},
     language_models::{buyer, with_buyer},
+    serving::Server,
 };
 use matrixai_devices::MOCK_DRIVER_ENV;
 use matrixai_kernels::gpu::MockDriver;
@@ -194,8 +195,20 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
     assert!(text.is_string(), "{text}");
     assert!(on_gpu.1 == text && on_gpu.2.contains("computing on cuda:0"), "{}", on_gpu.2);
 
+    let serve = "serve --here --model cpu --name m --listen 127.0.0.1:0 --kv-cache-mib 1024";
+    let server = Server::start(&mut with_driver(&cluster, &driver, serve));
+    assert!(server.ready["kv_cache_bytes"].as_u64().unwrap() <= 128 << 20, "{}", server.ready);
+    let request = json!({ "model": "m", "prompt": "one", "max_tokens": 2 });
+    for (fault, expected) in [("", 200), ("lost exact_embed", 503)] {
+        driver.inject(fault).unwrap();
+        assert_eq!(server.request("completions", None, &request).0, expected);
+        assert_eq!(server.request_path("/health", None, &Value::Null).0, expected);
+    }
+    server.stop("-INT");
+
     driver.inject("flip exact_norm").unwrap();
     let (code, instead, notes) = generate("");
+    assert!(notes.contains("computing on the CPU"), "{notes}");
     assert!(code == 0 && instead == text && notes.contains("wrong result for norms"), "{notes}");
     for (device, reason) in [("cuda:0", "has failed its self-test"), ("cuda:2", "there is no GPU")]
     {

@@ -97,7 +97,7 @@ impl Home {
 /// A running `serve`, which is killed on drop.
 pub(crate) struct Server {
     child: Child,
-    ready: Value,
+    pub(crate) ready: Value,
 }
 
 impl Server {
@@ -121,6 +121,16 @@ impl Server {
     /// Sends a request to a route below the base URL, and returns the status and the body. The
     /// method is GET if `body` is null.
     pub(crate) fn request(&self, route: &str, api_key: Option<&str>, body: &Value) -> (u16, Value) {
+        self.request_path(&format!("/v1/{route}"), api_key, body)
+    }
+
+    /// Works like [`Server::request`] for any path.
+    pub(crate) fn request_path(
+        &self,
+        path: &str,
+        api_key: Option<&str>,
+        body: &Value,
+    ) -> (u16, Value) {
         let address = self.address();
         let (method, body) =
             if body.is_null() { ("GET", String::new()) } else { ("POST", body.to_string()) };
@@ -128,7 +138,7 @@ impl Server {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let request = format!(
-            "{method} /v1/{route} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{key}\
+            "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{key}\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );

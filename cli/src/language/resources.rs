@@ -39,14 +39,19 @@ pub(crate) fn on_device<T>(
     let selection = choice.select(1.0).map_err(|error| {
         Error::refused(error.to_string())
             .named("no_device")
-            .with_hint(": --device cpu needs no GPU")
+            .with_hint("; to use no GPU, add --device cpu")
     })?;
     selection
         .rejected
         .iter()
         .for_each(|error| output::note(&format!("{error}, so it is not used")));
     let device = &selection.device;
-    let Some(gpu) = device.gpu() else { return load(device) };
+    let Some(gpu) = device.gpu() else {
+        if !selection.rejected.is_empty() {
+            output::note("computing on the CPU");
+        }
+        return load(device);
+    };
     match load(device) {
         Ok(loaded) => {
             output::note(&format!("computing on {device} ({})", gpu.name()));
@@ -64,7 +69,9 @@ pub(crate) fn on_device<T>(
 
 /// Returns the error of a GPU that has failed while it computed.
 pub(crate) fn device_error(error: &DeviceError) -> Error {
-    Error::local("compute", error).named("device_failed").with_hint(": --device cpu needs no GPU")
+    Error::local("compute", error)
+        .named("device_failed")
+        .with_hint("; to use no GPU, add --device cpu")
 }
 
 /// Returns a thread pool, by default with one thread per CPU core.

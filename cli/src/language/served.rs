@@ -206,6 +206,7 @@ fn load_decoder(args: &ModelOptions, reader: &InputReader) -> Result<(ServedMode
             .map_err(|error| Error::usage(error.to_string()))?;
         Ok((engine, default_adapter, adapters))
     })?;
+    let limits = *engine.limits();
     let (name, fingerprint) = (args.name.clone(), Box::new(saved.fingerprint()?));
     let model =
         ServedModel::Decoder { name, engine, tokenizer, default_adapter, adapters, fingerprint };

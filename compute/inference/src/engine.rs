@@ -58,7 +58,7 @@ impl InferenceEngine {
         &self.model
     }
 
-    /// Returns the limits in force, whose `context` may be lower than the one that was asked for.
+    /// Returns the limits in force, whose `context` and `kv_cache_bytes` may be lower than those asked for.
     #[must_use]
     pub const fn limits(&self) -> &EngineLimits {
         &self.scheduler.limits

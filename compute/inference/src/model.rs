@@ -182,12 +182,16 @@ impl Model {
     }
 
     /// Lowers the context to what the model and its KV cache hold, and returns the number of pages.
-    /// A GPU allocates all memory for these limits now.
+    /// A GPU allocates all memory for these limits now, and may lower the cache's size.
     pub(crate) fn prepare(&mut self, limits: &mut EngineLimits) -> Result<usize, InferenceError> {
         let pages = limits.fit(self.kv_shape(), self.decoder.positions)?;
         let (adapters, scored) = (self.adapters, scored_rows_max(self.decoder.vocabulary as usize));
         let load = LargestLoad { limits: *limits, adapters, scored };
-        Ok(with_network!(&mut self.network, |network| reserve(network, &load, pages))?)
+        let reserved = with_network!(&mut self.network, |network| reserve(network, &load, pages))?;
+        if reserved < pages {
+            limits.kv_cache_bytes = reserved as u64 * self.page_bytes();
+        }
+        Ok(reserved)
     }
 
     /// Runs the loaded layers on a batch, and appends its tokens to the KV cache. `input` is `None`

@@ -12,7 +12,7 @@ use matrixai_kernels::{Stopped, Unthrottled};
 use matrixai_texts::tokenizer::ModelTokenizer;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, mpsc::Receiver},
+    sync::{Arc, OnceLock, mpsc::Receiver},
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc::Sender};
 
@@ -36,11 +36,17 @@ pub(crate) struct Driver {
     engine: InferenceEngine,
     tokenizer: Arc<ModelTokenizer>,
     active: BTreeMap<RequestId, ActiveChoice>,
+    /// Receives the error with which all requests end once the GPU has failed.
+    failure: Arc<OnceLock<ApiError>>,
 }
 
 impl Driver {
-    pub(crate) const fn new(engine: InferenceEngine, tokenizer: Arc<ModelTokenizer>) -> Self {
-        Self { engine, tokenizer, active: BTreeMap::new() }
+    pub(crate) const fn new(
+        engine: InferenceEngine,
+        tokenizer: Arc<ModelTokenizer>,
+        failure: Arc<OnceLock<ApiError>>,
+    ) -> Self {
+        Self { engine, tokenizer, active: BTreeMap::new(), failure }
     }
 
     /// Runs jobs until the channel is closed and all of them have ended.
@@ -62,8 +68,9 @@ impl Driver {
     fn fail_all(&mut self) {
         let reason = self.engine.model().device_failure().map(ToString::to_string);
         let text = format!("The server must be restarted: {}.", reason.unwrap_or_default());
+        let error = self.failure.get_or_init(|| ApiError::new(503, "device_failed", text)).clone();
         while let Some(deltas) = self.active.values().next().map(|choice| choice.deltas.clone()) {
-            self.send(&deltas, Err(ApiError::new(503, "device_failed", text.clone())));
+            self.send(&deltas, Err(error.clone()));
         }
     }
 

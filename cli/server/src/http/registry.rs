@@ -17,7 +17,7 @@ use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fmt, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -45,6 +45,8 @@ struct ModelGroup {
     remote: Vec<Arc<dyn RemoteModel>>,
     /// The threads of the models. Each ends with its last request after the group has been dropped.
     threads: Vec<JoinHandle<()>>,
+    /// The error of a model whose GPU has failed.
+    device_failure: Arc<OnceLock<ApiError>>,
 }
 
 pub(super) struct NamedModel {
@@ -180,8 +182,13 @@ impl ModelRegistry {
         models
     }
 
+    /// Fails if a model's thread has ended or its GPU has failed.
     pub(super) fn check_threads(&self) -> ApiResult<()> {
-        match self.lock().iter().flat_map(|group| &group.threads).any(JoinHandle::is_finished) {
+        let groups = self.lock();
+        if let Some(error) = groups.iter().find_map(|group| group.device_failure.get()) {
+            return Err(error.clone());
+        }
+        match groups.iter().flat_map(|group| &group.threads).any(JoinHandle::is_finished) {
             true => Err(ApiError::model_stopped()),
             false => Ok(()),
         }
@@ -225,7 +232,8 @@ impl ModelGroup {
             } => {
                 let vocabulary = engine.model().decoder().vocabulary;
                 let frontend = Frontend::new(tokenizer, vocabulary, engine.limits().context);
-                let driver = Driver::new(engine, frontend.tokenizer.clone());
+                let driver =
+                    Driver::new(engine, frontend.tokenizer.clone(), self.device_failure.clone());
                 let (jobs, receiver) = mpsc::channel();
                 self.threads.push(thread.spawn(move || driver.run(&receiver))?);
                 let main = DecoderHandle {

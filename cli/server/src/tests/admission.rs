@@ -100,7 +100,7 @@ fn a_stream_that_is_not_read_is_cancelled_and_others_continue() {
         receiver
     });
     drop(jobs);
-    Driver::new(engine(), frontend.tokenizer.clone()).run(&queue);
+    Driver::new(engine(), frontend.tokenizer.clone(), Default::default()).run(&queue);
 
     let last = std::iter::from_fn(|| unread.try_recv().ok()).last().unwrap();
     assert_eq!(last.unwrap_err().code, "stream_not_read");

@@ -129,7 +129,9 @@ impl ModelReport {
             return String::new();
         }
         let shapes = match self.is_simulated {
-            true => "simulated speeds on tiny shapes",
+            true => {
+                "tiny shapes, simulated speeds of the products, and the interpreter's own speed for the whole model"
+            }
             false => "speeds on the shapes of an 8B model",
         };
         let lines = (self.choices.iter().map(ToString::to_string))

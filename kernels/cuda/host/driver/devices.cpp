@@ -12,6 +12,10 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+// A process may exit while another of its threads still calls the driver, which a real driver allows. This definition replaces the C
+// library's within the mock, so that its static objects are never destroyed.
+extern "C" __attribute__((visibility("hidden"))) int __cxa_atexit(void (*)(void *), void *, void *) noexcept { return 0; }
+
 namespace driver {
 namespace {
 enum ComputeMode { SHARED = 0, PROHIBITED = 2, EXCLUSIVE = 3 };

@@ -126,7 +126,7 @@ impl Case {
         let [outputs, _] = self.shape();
         let format = self.formats[index % outputs * self.formats.len() / outputs];
         let precision = if self.kernel == TunedKernel::Int8 { " in int8" } else { "" };
-        format!("the product of {} tokens with {format:?} weights{precision}", self.rows.len())
+        format!("a {}-token product with {format:?} weights{precision}", self.rows.len())
     }
 }
 
