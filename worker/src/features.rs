@@ -1,6 +1,6 @@
 //! The features that a worker declares, which depend on what its cluster's rules accept.
 
-use crate::{config::Config, devices::Devices};
+use crate::devices::Devices;
 use matrixai_proto::v1;
 use matrixai_protocol::{
     access::TEAMS_RULES_VERSION,
@@ -14,7 +14,7 @@ use matrixai_protocol::{
 /// the rules that does or does not take disputes.
 pub(crate) fn declared(
     (rules_version, disputes): (u32, bool),
-    config: &Config,
+    shares_inputs: bool,
     devices: &Devices,
     containers: v1::Features,
 ) -> v1::Features {
@@ -25,7 +25,7 @@ pub(crate) fn declared(
         storage: disputes,
         encryption: disputes,
         marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
-        shares_inputs: disputes && config.artifacts.share,
+        shares_inputs: disputes && shares_inputs,
         delegated_keys: rules_version >= TEAMS_RULES_VERSION,
         buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
         extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,

@@ -475,7 +475,7 @@ async fn run_worker(
                     declaration.set_features(takes_features.then(|| {
                         let (cluster, tasks) =
                             ((rules_version, takes_disputes), arrays.containers.features());
-                        features::declared(cluster, &config, &devices, tasks)
+                        features::declared(cluster, config.artifacts.share, &devices, tasks)
                     }));
                     handle
                         .mailbox
