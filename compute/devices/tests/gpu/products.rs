@@ -1,13 +1,13 @@
 //! Single products give the CPU's bits, on shapes around the edges of the kernels' tiles.
 
-use crate::support::assert_agreement;
+use crate::support::{assert_agreement, with_sound_gpu};
 use matrixai_kernels::{
     Unthrottled,
     exact::{
         Factor, InstructionSet, Matrix, MatrixMut, ProjectionScratch, StoredMatrix, ThreadPool,
         WeightFormat,
     },
-    gpu::exact::{DeviceArray, DeviceMatrix, ExpertSegments, GpuStream},
+    gpu::exact::{DeviceArray, DeviceMatrix, ExpertSegments, GpuStream, Variant},
 };
 use matrixai_protocol::philox::Draw;
 
@@ -255,5 +255,24 @@ fn each_segment_uses_its_own_expert() {
         bits(&on_gpu(on, [tokens, 2 * OUTPUTS], |out| {
             on.project_experts(x.matrix(TERMS), segments, [stacked.view(); 2], &mut groups, out);
         }))
+    });
+}
+
+/// The baseline has no parts, and would take the mock minutes at this size.
+#[test]
+fn a_matrix_that_exceeds_the_scratch_buffer_is_requantised_in_parts() {
+    // Only the first 14,464 rows fit into 64 MiB.
+    let shape = [14_501, 4_096];
+    with_sound_gpu("requantising in parts", |gpu| {
+        for (format, tokens, is_transposed) in [
+            (WeightFormat::Bf16, 1, true),
+            (WeightFormat::Q4_0, 1, false),
+            (WeightFormat::Q4_0, 5, false),
+        ] {
+            let on = gpu.forcing(Variant::Tuned).stream();
+            let [found, expected] = [Some(&on), None]
+                .map(|on| multiply_int8(on, (format, shape), tokens, is_transposed));
+            assert!(found == expected, "{format:?} with {tokens} tokens");
+        }
     });
 }
