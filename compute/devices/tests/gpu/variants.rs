@@ -211,12 +211,12 @@ fn a_difference_at_the_first_use_of_a_shape_keeps_the_result_of_the_baseline() {
     driver.inject(LARGE_FAULT).unwrap();
     let gpu = mock_gpu(&driver);
     let results = |gpu: &ExactGpu| {
-        let (on, mut results) = (gpu.stream(), vec![0.0_f32; 2 * 3 * 320]);
+        let (on, mut results) = (gpu.stream(), vec![0.0_f32; 2 * 5 * 320]);
         let weights = on.synthetic_weights(WeightFormat::Q8_0, [320, 32]);
-        let (x, out) = (on.array(&[0.5_f32; 3 * 32]), on.zeros(results.len()));
+        let (x, out) = (on.array(&[0.5_f32; 5 * 32]), on.zeros(results.len()));
         let groups = &mut Default::default();
         // The second product is queued before the outcome of the first one's comparison is known.
-        for rows in [0..3, 3..6] {
+        for rows in [0..5, 5..10] {
             on.project(
                 x.matrix(32),
                 [(weights.view(), None)],
