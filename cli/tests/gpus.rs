@@ -195,7 +195,7 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
     assert!(text.is_string(), "{text}");
     assert!(on_gpu.1 == text && on_gpu.2.contains("computing on cuda:0"), "{}", on_gpu.2);
 
-    let serve = "serve --here --model cpu --name m --listen 127.0.0.1:0 --kv-cache-mib 1024";
+    let serve = "serve --here --model cpu --name m --listen 127.0.0.1:0";
     let server = Server::start(&mut with_driver(&cluster, &driver, serve));
     assert!(server.ready["kv_cache_bytes"].as_u64().unwrap() <= 128 << 20, "{}", server.ready);
     let request = json!({ "model": "m", "prompt": "one", "max_tokens": 2 });
