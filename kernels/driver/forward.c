@@ -3,36 +3,34 @@
  * machine without a driver, cust sees a driver without devices.
  *
  * All arguments of these functions are integers or pointers of at most 64 bits, none a struct. On the 64-bit ABIs that
- * NVIDIA has drivers for (System V on x86-64, AAPCS64) each of them takes one register or one stack slot of 8 bytes,
- * whatever its type; so a forwarder needs to know only how many there are.
+ * NVIDIA has drivers for (System V and Windows on x86-64, AAPCS64) each of them takes one register or one stack slot of
+ * 8 bytes, whatever its type; so a forwarder needs to know only how many there are.
  *
  * The names are hidden: the real library must find its own functions, never these. */
-#include <dlfcn.h>
-#include <pthread.h>
 #include <stddef.h>
 #include <stdint.h>
 
-enum { SUCCESS = 0, NO_DEVICE = 100, NOT_FOUND = 500, UNKNOWN = 999 };
+#ifdef _WIN32
+#include "system/windows.h"
+#else
+#include "system/unix.h"
+#endif
 
-#define HIDDEN __attribute__((visibility("hidden")))
+enum { SUCCESS = 0, NO_DEVICE = 100, NOT_FOUND = 500, UNKNOWN = 999 };
 
 /* The path of the driver library, or NULL for the system's driver. */
 static const char *wanted;
 static void *library;
-static pthread_once_t opened = PTHREAD_ONCE_INIT;
 
-static void open_library(void) {
-    /* The unversioned name belongs to the CUDA toolkit and may be a stub. */
-    library = dlopen(wanted ? wanted : "libcuda.so.1", RTLD_NOW | RTLD_LOCAL);
-}
+static void open_library(void) { library = load_library(wanted); }
 
 /* Looks up a driver function by name. A driver that lacks it is too old for the caller. */
 static void *find(void **place, const char *name) {
-    void *function = __atomic_load_n(place, __ATOMIC_ACQUIRE);
+    void *function = load_acquire(place);
     if (!function) {
-        pthread_once(&opened, open_library);
-        function = library ? dlsym(library, name) : NULL;
-        __atomic_store_n(place, function, __ATOMIC_RELEASE);
+        run_once(open_library);
+        function = library ? find_symbol(library, name) : NULL;
+        store_release(place, function);
     }
     return function;
 }
@@ -44,9 +42,6 @@ HIDDEN int matrixai_cuda_open(const char *path) {
     return find(&init, "cuInit") != NULL;
 }
 
-/* The code that this thread has last replaced with UNKNOWN. */
-static _Thread_local int unknown_code = UNKNOWN;
-
 /* Replaces a result that cust has no name for. Its bindings receive results as a Rust enum, for which a code of a newer driver
  * would be undefined behaviour. The ranges are the variants of `cust::error::CudaError`. */
 static int known(int code) {
@@ -55,12 +50,12 @@ static int known(int code) {
     };
     for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
         if (ranges[i][0] <= code && code <= ranges[i][1]) return code;
-    unknown_code = code;
+    set_thread_number(code);
     return UNKNOWN;
 }
 
 /* Returns the driver's own code for the last call on this thread that returned UNKNOWN. */
-HIDDEN int matrixai_cuda_unknown_code(void) { return unknown_code; }
+HIDDEN int matrixai_cuda_unknown_code(void) { return get_thread_number() ? get_thread_number() : UNKNOWN; }
 
 typedef uintptr_t W;
 #define TYPES0 void

@@ -11,7 +11,9 @@
 //! those of an `exact::ThreadPool`. The caller supplies a `Throttle`, which is polled every
 //! millisecond or two; both CPU limits and the cancellation of a work unit act through it. `unsafe`
 //! appears only in `fast::isa` and `exact` (SIMD intrinsics after feature detection, loads and
-//! stores), `pages` (one system call) and `gpu` (driver calls).
+//! stores), `system` (two system calls), `c_math` (exported C functions) and `gpu` (driver calls).
+#[cfg(target_arch = "x86_64")]
+mod c_math;
 mod cpu;
 #[cfg(not(feature = "cuda"))]
 #[path = "gpu/no_cuda.rs"]
@@ -26,6 +28,7 @@ mod pages;
 mod program;
 mod row;
 mod selftest;
+mod system;
 mod throttle;
 pub mod whetstone;
 

@@ -7,31 +7,8 @@ pub(crate) fn zeros<T: Copy + Default>(words: usize) -> Vec<T> {
     let table = vec![T::default(); words];
     // Huge pages must be requested now, since memory pages are allocated when they are first
     // written.
-    #[cfg(target_os = "linux")]
-    ask_for_huge_pages(&table);
+    crate::system::request_huge_pages(&table);
     table
-}
-
-#[cfg(target_os = "linux")]
-#[allow(unsafe_code)]
-fn ask_for_huge_pages<T>(table: &[T]) {
-    use std::ffi::{c_int, c_void};
-    unsafe extern "C" {
-        fn madvise(address: *mut c_void, bytes: usize, advice: c_int) -> c_int;
-    }
-    /// The value from the Linux headers, which is the same on every architecture that Rust
-    /// supports.
-    const MADV_HUGEPAGE: c_int = 14;
-    /// The size of an x86-64 huge page, which is a multiple of every base page size.
-    const HUGE: usize = 2 << 20;
-    let range = table.as_ptr_range();
-    let begin = range.start.addr().next_multiple_of(HUGE);
-    let bytes = range.end.addr().saturating_sub(begin) / HUGE * HUGE;
-    if bytes > 0 {
-        // SAFETY: the range covers whole pages of the table, and the call does not change their
-        // contents. If it fails, the table keeps small pages.
-        unsafe { madvise(range.start.with_addr(begin).cast_mut().cast(), bytes, MADV_HUGEPAGE) };
-    }
 }
 
 #[cfg(test)]

@@ -97,6 +97,24 @@ impl InstructionSet {
         Self::available().next().unwrap_or(Self(Detected::Portable))
     }
 
+    /// Returns the name for logs and reports, such as "avx2".
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self.0 {
+            #[cfg(target_arch = "x86_64")]
+            Detected::Avx512Amx => "avx512-amx",
+            #[cfg(target_arch = "x86_64")]
+            Detected::Avx512Vnni => "avx512-vnni",
+            #[cfg(target_arch = "x86_64")]
+            Detected::Avx512 => "avx512",
+            #[cfg(target_arch = "x86_64")]
+            Detected::Avx2 => "avx2",
+            #[cfg(target_arch = "aarch64")]
+            Detected::Neon => "neon",
+            Detected::Portable => "portable",
+        }
+    }
+
     /// Whether fused multiply-add is a hardware instruction. Without it, a language model trains
     /// about thirty times more slowly.
     #[must_use]

@@ -2,7 +2,6 @@
 #![allow(unsafe_code)]
 
 use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -26,10 +25,8 @@ unsafe extern "C" {
 /// Opens this machine's CUDA driver, or `library` in its place. Returns false if there is no driver
 /// or a different one is already open.
 pub(super) fn open_driver(library: Option<&Path>) -> bool {
-    let Ok(library) = library.map(|path| CString::new(path.as_os_str().as_bytes())).transpose()
-    else {
-        return false;
-    };
+    let library = library.map(|path| CString::new(path.as_os_str().as_encoded_bytes()));
+    let Ok(library) = library.transpose() else { return false };
     let mut opened = OPENED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     if let Some(before) = &*opened
         && *before != library

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::ComputeMode;
-use build::LIBRARY;
 pub use build::build_mock_driver;
+use build::library_name;
 
 /// A private copy of the mock driver, through which a test injects faults and reads counters.
 #[derive(Debug)]
@@ -82,14 +82,14 @@ impl MockDriver {
     /// Fails like [`build_mock_driver`].
     pub fn new(cache: &Path, directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
-        fs::copy(build::cached(cache)?, directory.join(LIBRARY))?;
+        fs::copy(build::cached(cache)?, directory.join(library_name()))?;
         fs::write(directory.join("counters"), "")?;
         Ok(Self { directory: directory.to_owned() })
     }
 
     #[must_use]
     pub fn library(&self) -> PathBuf {
-        self.directory.join(LIBRARY)
+        self.directory.join(library_name())
     }
 
     /// Returns the directory that replaces `/proc/driver/nvidia/gpus` for the mock driver with this

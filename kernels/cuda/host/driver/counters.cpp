@@ -4,13 +4,12 @@
 // of graph nodes. Each further line has a kernel's name and its `Counts`.
 #include "driver.h"
 #include <fstream>
-#include <unistd.h>
 
 namespace driver {
 int synchronised(Device *device) {
     static const std::string path = beside_library("counters");
     counters.synchronisations++;
-    if (access(path.c_str(), F_OK) != 0) return device->error;
+    if (!std::ifstream(path)) return device->error;
     std::ofstream file(path);
     file << counters.uploaded << ' ' << counters.downloaded << ' ' << counters.allocations << ' ' << counters.synchronisations << ' '
          << counters.launches << ' ' << counters.node_updates << '\n';

@@ -5,16 +5,8 @@
 // CUDA_VISIBLE_DEVICES and CUDA_DEVICE_ORDER say, and a process that has a context on one locks the file `context-BUS`.
 #include "faults.h"
 #include <algorithm>
-#include <dlfcn.h>
-#include <fcntl.h>
 #include <fstream>
 #include <sstream>
-#include <sys/file.h>
-#include <unistd.h>
-
-// A process may exit while another of its threads still calls the driver, which a real driver allows. This definition replaces the C
-// library's within the mock, so that its static objects are never destroyed.
-extern "C" __attribute__((visibility("hidden"))) int __cxa_atexit(void (*)(void *), void *, void *) noexcept { return 0; }
 
 namespace driver {
 namespace {
@@ -56,17 +48,13 @@ std::vector<Device> visible_devices() {
 // Takes the lock that a context stands for. It fails if the compute mode excludes this process.
 bool lock_device(Device &device) {
     if (device.mode == PROHIBITED) return false;
-    device.lock = open(beside_library("context-" + std::to_string(device.bus)).c_str(), O_CREAT | O_RDONLY | O_CLOEXEC, 0644);
-    if (flock(device.lock, LOCK_NB | (device.mode == EXCLUSIVE ? LOCK_EX : LOCK_SH)) == 0) return true;
-    close(device.lock);
-    return false;
+    device.lock = os::lock_file(beside_library("context-" + std::to_string(device.bus)), device.mode == EXCLUSIVE);
+    return device.lock != os::NO_LOCK;
 }
 } // namespace
 
 std::string beside_library(const std::string &name) {
-    Dl_info info;
-    dladdr(&devices, &info);
-    std::string path = info.dli_fname;
+    std::string path = os::library_path();
     return path.substr(0, path.rfind('/') + 1) + name;
 }
 
@@ -115,7 +103,7 @@ API cuDevicePrimaryCtxRetain(void **context, int ordinal) {
 }
 API cuDevicePrimaryCtxRelease_v2(int ordinal) {
     LOCKED;
-    if (--devices[ordinal].references == 0 && has_host_file) close(devices[ordinal].lock);
+    if (--devices[ordinal].references == 0 && has_host_file) os::unlock_file(devices[ordinal].lock);
     return OK;
 }
 API cuDevicePrimaryCtxSetFlags_v2(int, unsigned) { return OK; }

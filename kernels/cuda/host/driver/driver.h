@@ -8,9 +8,9 @@
 // (counters.cpp). This header has the state that the parts of the driver share.
 #pragma once
 #include "../machine/interpreter.h"
+#include "../system/system.h"
 #include <deque>
 #include <functional>
-#include <mutex>
 
 namespace driver {
 enum Result {
@@ -27,7 +27,8 @@ struct Device {
     int bus, major, minor, mode;
     size_t used = 0;
     // The number of references to the primary context, and the file that is locked while there are any.
-    int references = 0, lock = -1;
+    int references = 0;
+    intptr_t lock = os::NO_LOCK;
     // As on a real device, the first error of a kernel is reported by every later synchronisation.
     int error = OK;
     // The simulated time that the device has worked for. It is an integer so that equal work gives equal differences.
@@ -63,7 +64,6 @@ struct Counters {
     std::map<std::string, Counts> kernels;
 };
 
-inline std::recursive_mutex mutex;
 inline thread_local Device *current;
 inline Counters counters;
 
@@ -85,5 +85,9 @@ class Faults;
 Result queue(Stream *stream, interpreter::Launch launch, const Faults &faults);
 } // namespace driver
 
+#ifdef _WIN32
+#define API extern "C" __declspec(dllexport) int
+#else
 #define API extern "C" __attribute__((visibility("default"))) int
-#define LOCKED std::lock_guard<std::recursive_mutex> locked(driver::mutex)
+#endif
+#define LOCKED os::DriverLock locked

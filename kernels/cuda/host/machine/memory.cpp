@@ -1,9 +1,9 @@
 #include "memory.h"
+#include "../system/system.h"
 #include <algorithm>
 #include <cstdio>
 #include <cstdlib>
 #include <map>
-#include <sys/mman.h>
 
 namespace memory {
 namespace {
@@ -14,8 +14,8 @@ std::map<u64, u64> sizes;
 } // namespace
 
 void *reserve(u64 bytes) {
-    void *at = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    if (at == MAP_FAILED) perror("mock GPU: cannot reserve address space"), abort();
+    void *at = os::reserve(bytes);
+    if (!at) fputs("mock GPU: cannot reserve address space\n", stderr), abort();
     return at;
 }
 

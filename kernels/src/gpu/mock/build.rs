@@ -1,5 +1,7 @@
 //! Compiles the mock driver, whose sources are embedded so that the executable alone can build it.
 
+use std::env::consts::DLL_EXTENSION;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{fs, io};
@@ -24,6 +26,8 @@ const FILES: &[(&str, &str)] = files![
     "driver/modules.cpp",
     "driver/streams.cpp",
     "flags",
+    "flags-dll",
+    "flags-so",
     "machine/access.cpp",
     "machine/addresses.cpp",
     "machine/addresses.h",
@@ -50,35 +54,58 @@ const FILES: &[(&str, &str)] = files![
     "ptx/module.cpp",
     "ptx/module.h",
     "ptx/program.h",
+    "system/system.cpp",
+    "system/system.h",
+    "system/unix.h",
+    "system/windows.h",
 ];
 
 /// The directories of the sources, each with its optimisation. A directory is compiled as one
 /// translation unit, because parsing the standard headers would otherwise take most of the time.
-const PARTS: [(&str, &str); 3] = [("machine", "-O3"), ("ptx", "-O1"), ("driver", "-O0")];
+const PARTS: [(&str, &str); 4] =
+    [("machine", "-O3"), ("ptx", "-O1"), ("driver", "-O0"), ("system", "-O0")];
 /// Compilers avoid 512-bit vectors unless they are asked for them.
 const VECTOR_FLAGS: &[&str] =
     if cfg!(target_arch = "x86_64") { &["-mprefer-vector-width=512"] } else { &[] };
 
-pub(super) const LIBRARY: &str = "libcuda_mock.so";
+/// The library's extension. The file `flags-EXTENSION` has the options for that kind of library.
+const EXTENSION: &str = if matches!(DLL_EXTENSION.as_bytes(), b"dll") { "dll" } else { "so" };
+
+pub(super) fn library_name() -> String {
+    format!("libcuda_mock.{EXTENSION}")
+}
 
 /// Returns the path of the library in `cache`, and builds it first if it is not there.
 pub(super) fn cached(cache: &Path) -> io::Result<PathBuf> {
     // The library is compiled for this CPU, and a cache may be restored on another.
-    let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let features =
-        cpu.lines().find(|line| line.starts_with("flags") || line.starts_with("Features"));
-    let texts = FILES.iter().map(|(_, text)| *text).chain(features);
+    let features = cpu_features();
+    let texts = FILES.iter().map(|(_, text)| *text).chain([features.as_str()]);
     let hash = sha256(&texts.map(str::as_bytes).collect::<Vec<_>>());
     let key = u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]);
     let cache = cache.join(format!("mock-{key:08x}"));
     fs::create_dir_all(&cache)?;
     let lock = fs::File::create(cache.join("lock"))?;
     lock.lock()?;
-    let library = cache.join(LIBRARY);
+    let library = cache.join(library_name());
     if !library.exists() {
         fs::rename(build_mock_driver(&cache.join("build"))?, &library)?;
     }
     Ok(library)
+}
+
+/// Returns the target that the compiler selects for this CPU, as its predefined macros.
+fn cpu_features() -> String {
+    let mut command = Command::new(compiler());
+    command.args(["-march=native", "-dM", "-E", "-x", "c++", "-"]).stdin(Stdio::null());
+    // Without a compiler, the build reports the error.
+    command
+        .output()
+        .map(|output| String::from_utf8_lossy(&output.stdout).into())
+        .unwrap_or_default()
+}
+
+fn compiler() -> OsString {
+    std::env::var_os("CXX").unwrap_or_else(|| "c++".into())
 }
 
 /// Builds the mock driver in `directory` and returns the path of its library.
@@ -96,18 +123,18 @@ pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
     for (name, text) in FILES {
         fs::write(directory.join(name), text)?;
     }
-    let compiler = std::env::var_os("CXX").unwrap_or_else(|| "c++".into());
     let compile = |arguments: String| {
-        let mut command = Command::new(&compiler);
+        let mut command = Command::new(compiler());
         command.current_dir(directory).arg("@flags").args(VECTOR_FLAGS).args(arguments.split(' '));
+        command.arg(format!("@flags-{EXTENSION}"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
     };
     for compiling in PARTS.map(|(part, level)| compile(format!("{level} -c {part}.cpp"))) {
         finish(compiling?)?;
     }
     let objects = PARTS.map(|(part, _)| format!("{part}.o")).join(" ");
-    finish(compile(format!("-shared {objects} -ldl -o {LIBRARY}"))?)?;
-    Ok(directory.join(LIBRARY))
+    finish(compile(format!("-shared {objects} -o {}", library_name()))?)?;
+    Ok(directory.join(library_name()))
 }
 
 fn finish(compiler: Child) -> io::Result<()> {
