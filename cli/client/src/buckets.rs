@@ -11,6 +11,7 @@ use matrixai_buckets::{
     in_parallel,
 };
 use matrixai_encryption::{Cipher, DataRole};
+use matrixai_platform::names::{LocalNames, NameRules};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -20,7 +21,7 @@ use prost::Message as _;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     fs::{self, File},
-    io::Write as _,
+    io::{Seek as _, SeekFrom, Write as _},
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -122,8 +123,8 @@ impl NamedObjects {
     }
 
     /// Downloads the objects into the user's cache, and returns the directory that has them under their
-    /// relative keys. Unchanged objects are not fetched again, and a partial one resumes.
-    pub(crate) fn download(&self, observer: &dyn Observer) -> Result<PathBuf> {
+    /// relative keys, and the path of each object. Unchanged objects are not fetched again, and a partial one resumes.
+    pub(crate) fn download(&self, observer: &dyn Observer) -> Result<(PathBuf, Vec<PathBuf>)> {
         self.check_keys()?;
         CacheEntry::prune(CACHE);
         let entry = CacheEntry::open(
@@ -140,9 +141,11 @@ impl NamedObjects {
         fs::create_dir_all(&versions).map_err(local)?;
         in_parallel(self.objects.len(), |position| {
             let object = &self.objects[position];
+            // Windows cannot truncate a file that is open for appending.
             let mut file = File::options()
                 .create(true)
-                .append(true)
+                .write(true)
+                .truncate(false)
                 .open(versions.join(name(object)))
                 .map_err(local)?;
             // Without an entity tag, nothing shows that the object is still the same.
@@ -152,6 +155,7 @@ impl NamedObjects {
                 Some(bytes) => progress.skipped(bytes),
                 None => file.set_len(0).map_err(local)?,
             }
+            file.seek(SeekFrom::End(0)).map_err(local)?;
             let mut sink = |bytes: &[u8]| {
                 file.write_all(bytes).map(|()| progress.transferred(bytes.len() as u64))
             };
@@ -159,26 +163,30 @@ impl NamedObjects {
         })?;
         // Each set of versions has its own directory of links, which another process may be reading.
         let all: String = self.objects.iter().map(name).collect();
-        let root = entry
-            .path
-            .join(hex::encode(&sha256(&[all.as_bytes()])[..8]))
-            .join(self.location.name());
-        for object in &self.objects {
-            let path = root.join(self.relative(object));
+        let links = entry.path.join(hex::encode(&sha256(&[all.as_bytes()])[..8]));
+        let root = links.join(NameRules::LOCAL.local_name(self.location.name()));
+        let mut names = LocalNames::new(NameRules::LOCAL, &root);
+        let paths: Vec<PathBuf> = self
+            .objects
+            .iter()
+            .map(|object| root.join(names.local_path(self.relative(object))))
+            .collect();
+        for (object, path) in self.objects.iter().zip(&paths) {
             if !path.exists() {
                 fs::create_dir_all(path.parent().unwrap_or(&root))
                     .and_then(|()| fs::hard_link(versions.join(name(object)), path))
                     .map_err(local)?;
             }
         }
-        Ok(root)
+        Ok((root, paths))
     }
 }
 
-/// Uploads files below `root` to a prefix, and replaces their paths by their URLs.
+/// Uploads files to a prefix, and replaces their paths by their URLs. `relative_key` returns the key of a
+/// file below the prefix.
 pub(crate) fn upload(
     prefix: &v1::BucketObject,
-    root: &Path,
+    relative_key: &(dyn Fn(&Path) -> String + Sync),
     files: &mut [(PathBuf, u64)],
     observer: &dyn Observer,
 ) -> Result<()> {
@@ -186,9 +194,7 @@ pub(crate) fn upload(
         return Ok(());
     }
     let bucket = open(&prefix.bucket)?;
-    let key = |path: &Path| {
-        format!("{}{}", prefix.key, path.strip_prefix(root).unwrap_or(path).display())
-    };
+    let key = |path: &Path| format!("{}{}", prefix.key, relative_key(path));
     let progress =
         observer.transfer(TransferDirection::Upload, files.iter().map(|(_, bytes)| bytes).sum());
     in_parallel(files.len(), |position| {

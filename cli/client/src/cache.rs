@@ -1,20 +1,15 @@
 //! The location of disposable cached data, such as which coordinator answered last.
 
 use crate::{Error, Result};
-use matrixai_protocol::Hash;
-use std::path::PathBuf;
-use std::{
-    fs::{self, DirBuilder, File},
-    os::unix::fs::DirBuilderExt as _,
-    time::{Duration, SystemTime},
+use matrixai_platform::{
+    attributes::touch, dirs, fs::create_private_dir_all, locks::DirectoryLock,
 };
+use matrixai_protocol::Hash;
+use std::{fs, path::PathBuf, time::Duration};
 
 /// Returns the user's cache directory for `matrixai`.
 pub(crate) fn cache_dir() -> Option<PathBuf> {
-    let named =
-        |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?;
-    Some(cache.join("matrixai"))
+    Some(dirs::cache().filter(|path| path.is_absolute())?.join("matrixai"))
 }
 
 /// The time after its last use at which a large cache entry is deleted.
@@ -24,7 +19,7 @@ const UNUSED_MAX: Duration = Duration::from_secs(7 * 86_400);
 #[derive(Debug)]
 pub(crate) struct CacheEntry {
     pub(crate) path: PathBuf,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 impl CacheEntry {
@@ -34,10 +29,9 @@ impl CacheEntry {
             .ok_or_else(|| Error::local("find a cache directory", "set HOME or XDG_CACHE_HOME"))?
             .join(kind);
         let path = parent.join(hex::encode(key));
-        let opened = DirBuilder::new().recursive(true).mode(0o700).create(&path).and_then(|()| {
-            let lock = File::open(&path)?;
-            lock.lock().and_then(|()| lock.set_modified(SystemTime::now())).map(|()| lock)
-        });
+        let opened = create_private_dir_all(&path)
+            .and_then(|()| DirectoryLock::acquire(&path))
+            .and_then(|lock| touch(&path).map(|()| lock));
         Ok(Self {
             _lock: opened
                 .map_err(|error| Error::local(&format!("create {}", path.display()), error))?,

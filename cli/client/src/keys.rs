@@ -6,13 +6,9 @@ mod lock;
 pub use lock::{EncryptedKey, locked};
 
 use crate::{Error, Result};
+use matrixai_platform::fs::{PRIVATE, open, permission_bits};
 use matrixai_proto::envelope::Signer;
-use std::{
-    fs,
-    io::Write as _,
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
-    path::Path,
-};
+use std::{fs, io::Write as _, path::Path};
 
 /// The maximum size of a key file, in bytes, which leaves space for some blank lines.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
@@ -52,7 +48,7 @@ pub fn load(path: &Path) -> Result<KeyFile> {
             .map(KeyFile::Encrypted)
             .map_err(|reason| Error::usage(format!("the key file {} {reason}", path.display())));
     }
-    if mode & 0o077 != 0 {
+    if mode.is_some_and(|mode| mode & 0o077 != 0) {
         let shown = path.display();
         return Err(Error::usage(format!(
             "the key file {shown} can be read by others: run chmod 600 on it"
@@ -95,17 +91,17 @@ pub fn decrypt(text: &str, password: &str) -> Result<Signer> {
     Signer::from_seed(seed).map_err(|_| not_a_key(name))
 }
 
-/// Returns the text of a key file and its permission bits.
-fn contents(path: &Path) -> Result<(String, u32)> {
+/// Returns the text of a key file and its permission bits, which Windows does not have.
+fn contents(path: &Path) -> Result<(String, Option<u32>)> {
     let failed = |error| Error::local(&format!("read the key file {}", path.display()), error);
     // Check the file type before opening it, because reading a device or a pipe may never end.
     let metadata = fs::metadata(path).map_err(failed)?;
     if !metadata.is_file() || metadata.len() > KEY_FILE_BYTES_MAX {
         return Err(not_a_key(path));
     }
-    let text = fs::read_to_string(path).map_err(failed)?;
-    // Windows editors may start a file with a byte order mark.
-    Ok((text.trim_start_matches('\u{feff}').trim().to_owned(), metadata.permissions().mode()))
+    // Windows editors may start a file with a byte order mark, and PowerShell's `>` writes UTF-16.
+    let text = crate::text::utf8(fs::read(path).map_err(failed)?).map_err(|_| not_a_key(path))?;
+    Ok((text.trim().to_owned(), permission_bits(&metadata)))
 }
 
 /// Parses a key from 64 hex digits. `path` names their source in errors.
@@ -153,11 +149,7 @@ fn write_line(path: &Path, line: &str) -> Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder).map_err(|error| Error::local(&action, error))?;
     }
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
+    let mut file = open(fs::File::options().write(true).create_new(true), path, PRIVATE)
         .map_err(|error| Error::local(&action, error))?;
     writeln!(file, "{line}").map_err(|error| Error::local(&action, error))?;
     file.sync_all().map_err(|error| Error::local(&action, error))

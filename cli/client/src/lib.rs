@@ -56,6 +56,7 @@ pub mod market;
 pub mod model;
 pub mod moment;
 pub mod money;
+mod names;
 mod observer;
 pub mod proof;
 mod quantity;

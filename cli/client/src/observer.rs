@@ -170,6 +170,19 @@ pub enum Notice {
     },
     /// The cluster's rules are too old to restrict a job's verifiers to a query.
     VerifiersUnrestricted,
+    /// Downloaded files have other names than on their machines, because this system cannot hold those.
+    FilesRenamed {
+        /// The first 20 of the original paths, each with its local path. The original paths come from
+        /// an untrusted machine.
+        paths: Vec<(String, String)>,
+        /// The total number of renamed files and directories.
+        count: usize,
+    },
+    /// A shell script or a script with a `#!` line is uploaded from Windows with CRLF line endings.
+    ScriptHasCrlf {
+        /// The path relative to the tasks' working directory.
+        path: String,
+    },
     /// A file of the project directory was not uploaded, because it could no longer be opened.
     FileSkipped {
         /// The path relative to the tasks' working directory.
@@ -255,6 +268,21 @@ impl fmt::Display for Notice {
             Self::VerifiersUnrestricted => f.write_str(
                 "this cluster is too old to restrict verifiers, so machines outside --where and \
                  --verifiers may read the job: ask the operator to upgrade the cluster",
+            ),
+            Self::FilesRenamed { paths, count } => {
+                f.write_str("This system cannot hold some names, or takes them for other names, so they were changed:")?;
+                paths.iter().try_for_each(|(remote, local)| {
+                    write!(f, "\n  {remote:?} is saved as {local:?}")
+                })?;
+                match count.saturating_sub(paths.len()) {
+                    0 => Ok(()),
+                    more => write!(f, "\n  and {more} more, which have a hash in their names too"),
+                }
+            }
+            Self::ScriptHasCrlf { path } => write!(
+                f,
+                "The script {path} has Windows line endings (CRLF), with which Linux cannot run it: \
+                 save it with LF line endings."
             ),
             Self::FileSkipped { path, reason } => write!(f, "not sent: {path} ({reason})"),
         }

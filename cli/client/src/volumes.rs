@@ -26,8 +26,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Normalises a path in a volume. The root is the empty path.
 fn inner_path(path: &str) -> Result<String> {
-    let normal =
-        path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");
+    let normal = path
+        .split(std::path::is_separator)
+        .filter(|part| !matches!(*part, "" | "."))
+        .collect::<Vec<_>>()
+        .join("/");
     let is_valid = normal.is_empty() || is_inside(normal.as_bytes());
     is_valid
         .then_some(normal)

@@ -8,6 +8,7 @@ use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs,
+    path::Path,
     process::{Command, Stdio},
 };
 use ureq::http::Uri;
@@ -50,7 +51,10 @@ impl<'a> Configuration<'a> {
     pub(crate) fn read(variables: &'a Variables) -> Result<Self> {
         let variable = |name: &str| lookup(variables, name);
         let file = |setting: &str, default: &str| {
-            let home = variable("HOME");
+            // Some shells on Windows set HOME to a path such as /c/Users/a, which only they understand.
+            let homes = [variable("HOME"), variable("USERPROFILE")];
+            let home =
+                homes.into_iter().flatten().find(|home| Path::new(home).is_absolute()).or(homes[0]);
             let path = variable(setting).map_or_else(|| format!("~/.aws/{default}"), str::to_owned);
             let path = match path.strip_prefix("~/") {
                 Some(rest) => home.map(|home| format!("{home}/{rest}")),
@@ -124,9 +128,8 @@ impl<'a> Configuration<'a> {
         Transport::for_user(url, self.setting("ca_bundle"))
     }
 
-    /// Returns a command that has these variables and no standard input.
-    pub(crate) fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
+    /// Gives a command these variables and no standard input.
+    pub(crate) fn command(&self, mut command: Command) -> Command {
         command.env_clear().envs(self.variables).stdin(Stdio::null());
         command
     }
@@ -145,6 +148,7 @@ fn lookup<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
 /// Returns the settings in one section of an AWS file. A nested setting is named `parent.key`.
 pub(crate) fn section(text: &str, wanted: &str) -> BTreeMap<String, String> {
     let (mut settings, mut is_wanted, mut parent) = (BTreeMap::new(), false, None::<String>);
+    let text = text.trim_start_matches('\u{feff}');
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         if let Some((name, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']'))
         {

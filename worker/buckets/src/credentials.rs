@@ -8,6 +8,7 @@ use crate::{
     services,
     session::{PROCESS_FIELDS, PROFILE_FIELDS, Session, VARIABLE_FIELDS},
 };
+use matrixai_platform::children::shell;
 use std::process::{Command, Stdio};
 
 /// The longest chain of `source_profile` settings. The limit also ends a loop.
@@ -32,7 +33,7 @@ pub(crate) fn find(configuration: &Configuration<'_>) -> Result<Option<Session>>
         return services::instance(endpoint).map(Some);
     }
     // The command line may know a further source. It fails if it has none or is not installed.
-    let mut export = command(configuration, "aws", &configuration.selected);
+    let mut export = command(configuration, Command::new("aws"), &configuration.selected);
     Ok(run(export.args(EXPORT_ARGUMENTS).stderr(Stdio::null())).ok())
 }
 
@@ -83,7 +84,7 @@ fn from_profile(
             return export(configuration, profile).map(Some);
         }
         if let Some(line) = profile.get("credential_process") {
-            let printed = run(command(configuration, "/bin/sh", profile).args(["-c", line]));
+            let printed = run(&mut command(configuration, shell(line), profile));
             return printed.map(Some).map_err(|reason| {
                 invalid(profile, &format!("has a credential process that failed: {reason}"))
             });
@@ -167,7 +168,7 @@ fn from_web_identity(
 
 /// Asks the AWS command line for the credentials of a profile that needs its cached sign-in.
 fn export(configuration: &Configuration<'_>, profile: &Profile) -> Result<Session> {
-    let mut export = command(configuration, "aws", profile);
+    let mut export = command(configuration, Command::new("aws"), profile);
     run(export.args(EXPORT_ARGUMENTS).args(["--profile", profile.name.as_str()])).map_err(|reason| {
         let reason = format!(
             "needs `aws configure export-credentials`, which failed: {reason}. Install version 2 of \
@@ -179,7 +180,7 @@ fn export(configuration: &Configuration<'_>, profile: &Profile) -> Result<Sessio
 
 /// Prepares a program that supplies a profile's credentials. AWS's tools would fall back to the
 /// instance's metadata service, so it is disabled unless the profile or one of its sources names it.
-fn command(configuration: &Configuration<'_>, program: &str, profile: &Profile) -> Command {
+fn command(configuration: &Configuration<'_>, program: Command, profile: &Profile) -> Command {
     let source_of = |of: &Profile| configuration.profile(of.get("source_profile")?).ok();
     let names_instance = |of: &Profile| instance_endpoint(configuration, of).is_some();
     let mut sources =

@@ -1,7 +1,13 @@
 //! The cache layout of `huggingface_hub`. Each model has `blobs/HASH`, links to those blobs in
 //! `snapshots/COMMIT/`, and the last known commit of each branch or tag in `refs/`.
+//!
+//! Where symbolic links are not available, as on Windows, a snapshot has the files themselves.
 
 use crate::remote::is_commit;
+use matrixai_platform::{
+    fs::{FileStatus, is_in_use, symlink},
+    names::{LocalNames, NameRules},
+};
 use matrixai_protocol::Hash;
 use std::{
     fs::{self, File},
@@ -36,7 +42,12 @@ impl ModelCache {
     }
 
     pub(crate) fn file(&self, snapshot: &str, name: &str) -> PathBuf {
-        self.0.join("snapshots").join(snapshot).join(name)
+        self.entry(&format!("snapshots/{snapshot}/{name}"))
+    }
+
+    /// Returns the place of a path that contains names from the Hub or from a job.
+    fn entry(&self, path: &str) -> PathBuf {
+        self.0.join(LocalNames::new(NameRules::LOCAL, &self.0).local_path(path))
     }
 
     /// Returns the SHA-256 that the cache records for a file, since a large file is a link to
@@ -51,7 +62,7 @@ impl ModelCache {
 
     /// Whether a cached snapshot of the model has a safetensors or GGUF file.
     pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
-        let files = entries(&self.file(snapshot, "")).unwrap_or_default();
+        let files = entries(&self.entry(&format!("snapshots/{snapshot}"))).unwrap_or_default();
         files.iter().any(|path| {
             path.extension().is_some_and(|end| end == "safetensors" || end == "gguf")
                 && path.is_file()
@@ -60,7 +71,8 @@ impl ModelCache {
 
     /// Returns the cached snapshot that a revision of the model last resolved to.
     pub(crate) fn snapshot(&self, revision: &str) -> String {
-        let recorded = fs::read_to_string(self.0.join("refs").join(revision)).unwrap_or_default();
+        let recorded =
+            fs::read_to_string(self.entry(&format!("refs/{revision}"))).unwrap_or_default();
         if is_commit(recorded.trim()) { recorded.trim() } else { revision }.to_owned()
     }
 
@@ -68,16 +80,23 @@ impl ModelCache {
         if self.snapshot(revision) == commit {
             return Ok(());
         }
-        replace(&self.0.join("refs").join(revision), &|path| fs::write(path, commit))
+        replace(&self.entry(&format!("refs/{revision}")), &|path| fs::write(path, commit))
     }
 
     pub(crate) fn link(&self, snapshot: &str, name: &str, blob: &str) -> io::Result<()> {
         let model_directory = "../".repeat(2 + name.matches('/').count());
         let target = Path::new(&model_directory).join(BLOBS).join(blob);
-        replace(&self.file(snapshot, name), &|path| {
-            // Some file systems do not support symbolic links.
-            std::os::unix::fs::symlink(&target, path)
-                .or_else(|_| fs::copy(self.blob(blob), path).map(drop))
+        let (file, blob) = (self.file(snapshot, name), self.blob(blob));
+        // Windows cannot replace a file that another process has mapped.
+        let identity = |path| FileStatus::of_path(path).ok().map(|status| status.identity());
+        if !file.is_symlink() && identity(&file).is_some_and(|of| Some(of) == identity(&blob)) {
+            return Ok(());
+        }
+        replace(&file, &|path| {
+            // A hard link needs no privilege on Windows, and takes no space. FAT has neither kind.
+            symlink(&target, path)
+                .or_else(|_| fs::hard_link(&blob, path))
+                .or_else(|_| fs::copy(&blob, path).map(drop))
         })
     }
 }
@@ -109,8 +128,11 @@ pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
         }
         let file = ignore_not_found(File::open(&path))?;
         if file.as_ref().is_none_or(|file| file.try_lock().is_ok()) {
-            ignore_not_found(fs::remove_file(&path))?;
-            total -= bytes;
+            match ignore_not_found(fs::remove_file(&path)) {
+                // Windows keeps a file that a task has mapped. A later call evicts it.
+                Err(error) if is_in_use(&error) => {}
+                removed => total -= removed.map(|_| bytes)?,
+            }
         }
     }
     for model_directory in model_directories {

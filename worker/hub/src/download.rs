@@ -2,11 +2,11 @@
 //! downloading process locks, and is renamed only once its hash is verified.
 
 use crate::{error::HubError, remote::Remote};
+use matrixai_platform::fs::{FileStatus, is_in_use, rename};
 use ring::digest;
 use std::{
     fs::{self, File, TryLockError},
-    io::{self, Read as _, Seek as _, Write as _},
-    os::unix::fs::MetadataExt as _,
+    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,6 +17,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 const RECONNECTS_MAX: u64 = 16;
 /// The interval at which a process that waits for another one's download polls its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of polls for which Windows may refuse to open a partial file that is being deleted.
+const IN_USE_POLLS_MAX: u32 = 40;
 
 /// A progress callback that receives the number of bytes downloaded and returns whether to
 /// continue.
@@ -40,7 +42,7 @@ impl Download<'_> {
         let part = lock(&path, should_continue)
             .map_err(|error| self.disk_error(error))?
             .ok_or(HubError::Stopped)?;
-        if File::open(&self.blob).and_then(|blob| self.is_valid(&blob)).unwrap_or(false) {
+        if self.is_cached() {
             return fs::remove_file(&path).map_err(|error| self.disk_error(error));
         }
         let resumed = self.length(&part)? > 0;
@@ -52,13 +54,21 @@ impl Download<'_> {
             filled = self.fill(&part, should_continue);
         }
         let settled = match &filled {
-            Ok(()) => part.sync_all().and_then(|()| fs::rename(&path, &self.blob)),
+            Ok(()) => part.sync_all().and_then(|()| match rename(&path, &self.blob) {
+                // Another process has completed the blob meanwhile, and is using it.
+                Err(error) if is_in_use(&error) && self.is_cached() => fs::remove_file(&path),
+                renamed => renamed,
+            }),
             Err(error) if error.is_permanent() || self.length(&part)? == 0 => {
                 fs::remove_file(&path)
             }
             Err(_) => Ok(()),
         };
         filled.and(settled.map_err(|error| self.disk_error(error)))
+    }
+
+    fn is_cached(&self) -> bool {
+        File::open(&self.blob).and_then(|blob| self.is_valid(&blob)).unwrap_or(false)
     }
 
     fn fill(&self, part: &File, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
@@ -94,7 +104,9 @@ impl Download<'_> {
         if tail.end.is_some_and(|end| end != self.bytes) {
             return Err(HubError::HashMismatch);
         }
-        part.set_len(tail.start).map_err(|error| self.disk_error(error))?;
+        part.set_len(tail.start)
+            .and_then(|()| part.seek(SeekFrom::Start(tail.start)))
+            .map_err(|error| self.disk_error(error))?;
         let (mut length, mut buffer) = (tail.start, vec![0; BUFFER_BYTES]);
         while should_continue(length) {
             let read = match tail.body.read(&mut buffer) {
@@ -143,25 +155,33 @@ impl Download<'_> {
     }
 }
 
-/// Opens the file at `path` for appending and locks it. Returns `None` if the caller stops waiting
+/// Opens the file at `path` for writing and locks it. Returns `None` if the caller stops waiting
 /// for the lock.
 fn lock(path: &Path, should_continue: ProgressCallback<'_>) -> io::Result<Option<File>> {
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        File::options().read(true).append(true).create(true).open(path)
+        // Windows cannot truncate a file that is open for appending.
+        File::options().read(true).write(true).create(true).truncate(false).open(path)
     };
+    let mut refusals = 0;
     loop {
         // Cache eviction may remove the empty directory between creating it and opening the file.
-        let file = open().or_else(|_| open())?;
-        let opened = file.metadata()?;
-        match file.try_lock() {
-            // The previous lock holder may have renamed or removed the file since it was opened.
-            Ok(()) if fs::metadata(path).is_ok_and(|named| named.ino() == opened.ino()) => {
-                return Ok(Some(file));
+        match open().or_else(|_| open()) {
+            Err(error) if is_in_use(&error) && refusals < IN_USE_POLLS_MAX => refusals += 1,
+            file => {
+                let file = file?;
+                let opened = FileStatus::of_file(&file)?;
+                let is_named =
+                    || FileStatus::of_path(path).is_ok_and(|named| named.inode == opened.inode);
+                match file.try_lock() {
+                    // The previous lock holder may have renamed or removed the file since it was opened.
+                    Ok(()) if is_named() => return Ok(Some(file)),
+                    Err(TryLockError::Error(error)) => return Err(error),
+                    _ if should_continue(opened.bytes) => refusals = 0,
+                    _ => return Ok(None),
+                }
             }
-            Err(TryLockError::Error(error)) => return Err(error),
-            _ if should_continue(opened.len()) => std::thread::sleep(POLL_INTERVAL),
-            _ => return Ok(None),
         }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

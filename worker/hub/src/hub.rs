@@ -8,6 +8,7 @@ use crate::{
     remote::Remote,
     revision::{HubRevision, check_names},
 };
+use matrixai_platform::{attributes::touch, fs::FileExt as _};
 use matrixai_protocol::{
     Hash,
     language::{HubModel, ModelFile},
@@ -17,10 +18,8 @@ use std::{
     fs::{self, File},
     io::{self, Read as _},
     ops::Range,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::SystemTime,
 };
 
 /// The name of the configuration file that every `transformers` model has.
@@ -213,8 +212,7 @@ fn read<T: AsRef<[u8]>>(
     wanted: &ModelFile,
     open: fn(&Path) -> io::Result<T>,
 ) -> io::Result<T> {
-    let file = File::open(path)?;
-    if file.metadata()?.len() != wanted.bytes {
+    if fs::metadata(path)?.len() != wanted.bytes {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let bytes = open(path)?;
@@ -223,6 +221,6 @@ fn read<T: AsRef<[u8]>>(
     }
     // Eviction uses the modification time, since many file systems keep no access time. The error
     // is ignored, so that a read-only cache still works.
-    let _ = file.set_modified(SystemTime::now());
+    let _ = touch(path);
     Ok(bytes)
 }

@@ -7,11 +7,10 @@ use crate::{
     digest::{self, Digest},
     manifest::DOCUMENT_BYTES_MAX,
 };
+use matrixai_platform::{dirs, fs::create_private_dir_all};
 use std::{
-    env,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Read},
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -21,12 +20,7 @@ const BYTES_MAX: u64 = 64 << 20;
 
 /// Returns `matrixai/manifests` in the user's cache directory.
 pub(crate) fn default_dir() -> Option<PathBuf> {
-    let named = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(
-        named("XDG_CACHE_HOME")
-            .or_else(|| Some(named("HOME")?.join(".cache")))?
-            .join("matrixai/manifests"),
-    )
+    Some(dirs::cache()?.join("matrixai").join("manifests"))
 }
 
 /// Reads the cached document with this digest. The contents are verified, so concurrent writes of
@@ -43,7 +37,7 @@ pub(crate) fn read(dir: &Path, digest: &Digest) -> Option<Vec<u8>> {
 
 pub(crate) fn write(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     // The configuration of a private image may hold secrets in its environment.
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    create_private_dir_all(dir)?;
     fs::write(dir.join(hex::encode(digest::of(bytes))), bytes)?;
     trim(dir, FILES_MAX, BYTES_MAX)
 }

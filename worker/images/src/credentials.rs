@@ -37,7 +37,7 @@ pub(crate) fn files() -> Vec<PathBuf> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let files = [
         variable("DOCKER_CONFIG").map(|dir| dir.join("config.json")),
-        variable("HOME").map(|dir| dir.join(".docker/config.json")),
+        matrixai_platform::dirs::home().map(|dir| dir.join(".docker/config.json")),
         variable("REGISTRY_AUTH_FILE"),
         variable("XDG_RUNTIME_DIR").map(|dir| dir.join("containers/auth.json")),
     ];

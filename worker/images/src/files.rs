@@ -5,13 +5,16 @@ use crate::{
     manifest::DOCUMENT_BYTES_MAX,
     stream::{self, BUFFER_BYTES, components},
 };
+use matrixai_platform::{
+    fs::{FileExt, PRIVATE},
+    names::NameRules,
+};
 use ring::rand::{self, SystemRandom};
 use std::{
     collections::BTreeMap,
     env,
     fs::{self, File},
     io::{self, BufWriter, Read, Seek, Write},
-    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -89,7 +92,10 @@ impl Files {
         let mut name = &key(name.as_bytes());
         match self {
             Self::Directory(dir) => {
-                let file = open_regular(&dir.join(&*String::from_utf8_lossy(name)))?;
+                // On Windows, a name from the image's manifest could be a device or another path.
+                let name = String::from_utf8_lossy(name);
+                NameRules::LOCAL.check_paths([&*name]).map_err(io::Error::other)?;
+                let file = open_regular(&dir.join(&*name))?;
                 Ok(Section { start: 0, bytes: file.metadata()?.len(), file: Arc::new(file) })
             }
             Self::Tar(file, members) => {
@@ -162,13 +168,19 @@ fn decompressed_copy(archive: File) -> io::Result<File> {
     let name = format!("matrixai-image-{}", hex::encode(random.expose()));
     let create = |dir: PathBuf| {
         let path = dir.join(&name);
-        let file =
-            File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let mut options = File::options();
+        let file = matrixai_platform::fs::open(
+            options.read(true).write(true).create_new(true),
+            &path,
+            PRIVATE,
+        )?;
         fs::remove_file(path).map(|()| file)
     };
     // Prefer `/var/tmp`, because `/tmp` is often a tmpfs.
     let first = env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
-    let mut copy = create(first).or_else(|_| create("/tmp".into()))?;
+    // Neither default is an absolute path on Windows.
+    let usual = |dir: PathBuf| if dir.is_absolute() { dir } else { env::temp_dir() };
+    let mut copy = create(usual(first)).or_else(|_| create(usual("/tmp".into())))?;
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &copy);
     let copied =
         io::copy(&mut stream::decompressed(archive)?.take(DECOMPRESSED_BYTES_MAX), &mut writer);

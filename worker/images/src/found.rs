@@ -166,6 +166,7 @@ fn locate<'a>(
     let looks_like_path = |path: &str| {
         prefixed.is_some()
             || path.starts_with(['/', '.', '~'])
+            || Path::new(path).is_absolute()
             || FILE_ENDINGS.iter().any(|end| path.ends_with(end))
     };
     for &(written, tag) in &candidates {

@@ -1,6 +1,6 @@
 //! Daemonless handling of container images: finding them in registries and archives, pulling layers
-//! on behalf of untrusted users, and unpacking layers for overlayfs. The crate is synchronous and
-//! needs Linux 5.8 or newer.
+//! on behalf of untrusted users, and unpacking layers for overlayfs. The crate is synchronous.
+//! Unpacking needs Linux 5.8 or newer.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may unwrap"))]
 
 mod archive;

@@ -5,6 +5,7 @@
 //! none of those parents is itself a symlink, such a target cannot leave the tree. Senders convert
 //! symlinks to this form, and receivers accept no other.
 
+use matrixai_platform::{fs::canonicalize, names::with_slashes};
 use matrixai_protocol::array::is_contained_path;
 use std::{
     fs, io,
@@ -23,11 +24,11 @@ pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
     // Keep the written target if it is accurate, so that a chain of symlinks is preserved. It is
     // inaccurate if `..` follows a symlink, or if an absolute target names the root by another
     // path.
-    let destination = match fs::canonicalize(&link) {
+    let destination = match canonicalize(&link) {
         Ok(real) if !real.starts_with(root) => return Ok(None),
         Ok(real)
             if !written.starts_with(root)
-                || fs::canonicalize(&written).ok().as_ref() != Some(&real) =>
+                || canonicalize(&written).ok().as_ref() != Some(&real) =>
         {
             real
         }
@@ -43,8 +44,9 @@ pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
         .count();
     let up = parent.components().skip(shared).map(|_| Component::ParentDir);
     let target: PathBuf = up.chain(destination.components().skip(shared)).collect();
-    let target = target.to_str().map(|target| if target.is_empty() { "." } else { target });
-    Ok(target.filter(|target| destination_of(path, target).is_some()).map(str::to_owned))
+    let target =
+        target.to_str().map(|target| with_slashes(if target.is_empty() { "." } else { target }));
+    Ok(target.filter(|target| destination_of(path, target).is_some()))
 }
 
 /// Returns the path, relative to the root, to which the symlink at `path` points, or an empty

@@ -3,14 +3,16 @@
 //! A segment is one large file or a run of small ones, and no part of a save spans two segments. A
 //! save therefore reads only the segments in which a file has changed, however large the directory.
 
-use crate::tree::{KeptDirectory, MODE_BITS, Omission, ScannedFile, UNREADABLE};
+use crate::{
+    files,
+    tree::{KeptDirectory, Omission, ScannedFile, UNREADABLE},
+};
 use fastcdc::v2020::StreamCDC;
 use matrixai_proto::v1::CheckpointFile;
 use matrixai_protocol::{Hash, Sha256, sha256};
 use std::{
     fs::File,
     io::{self, ErrorKind, Read, Take},
-    os::unix::fs::MetadataExt as _,
     slice,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -24,7 +26,6 @@ const FILES_PER_SEGMENT: u8 = 64;
 /// Timestamps are coarse, and a write through a memory mapping updates them only if the kernel has
 /// written the page back since the previous one, which it does within 35 s by default.
 const SETTLING_TIME: Duration = Duration::from_secs(35);
-const NS_PER_S: i64 = 1_000_000_000;
 
 /// Consecutive files of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -56,13 +57,8 @@ impl<'a> Segment<'a> {
     /// Returns a hash of the files' metadata, which changes when a file does.
     pub fn fingerprint(self) -> Hash {
         let mut hasher = Sha256::new();
-        for ScannedFile { metadata: file, .. } in self.0 {
-            for value in [file.ino(), file.len(), file.mode().into()] {
-                hasher.update(&value.to_le_bytes());
-            }
-            for value in [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()] {
-                hasher.update(&value.to_le_bytes());
-            }
+        for value in self.0.iter().flat_map(|file| files::fingerprint(&file.metadata)) {
+            hasher.update(&value.to_le_bytes());
         }
         hasher.finish()
     }
@@ -73,7 +69,8 @@ impl<'a> Segment<'a> {
 
     /// Whether every write from `now` on will change the fingerprint.
     pub fn has_settled(self, now: SystemTime) -> bool {
-        let changed_s = self.0.iter().map(|file| file.metadata.ctime()).max().unwrap_or(0);
+        let changed_s =
+            self.0.iter().map(|file| files::changed_s(&file.metadata)).max().unwrap_or(0);
         let changed = Duration::from_secs(u64::try_from(changed_s).unwrap_or(0));
         now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(changed) > SETTLING_TIME
     }
@@ -111,15 +108,13 @@ impl SegmentReader<'_> {
 
     fn open(&mut self, path: &[u8]) -> io::Result<()> {
         match self.dir.open_file(path) {
-            Ok((file, found)) => {
-                let modified_ns =
-                    found.mtime().saturating_mul(NS_PER_S).saturating_add(found.mtime_nsec());
+            Ok((file, found, mode)) => {
                 self.found.files.push(CheckpointFile {
                     path: path.to_vec(),
                     bytes: 0,
-                    executable: found.mode() & 0o111 != 0,
-                    mode: Some(found.mode() & MODE_BITS),
-                    modified_ns: Some(modified_ns),
+                    executable: mode & 0o111 != 0,
+                    mode: Some(mode),
+                    modified_ns: Some(files::modified_ns(&found)),
                 });
                 self.open = Some(file.take(found.len()));
             }

@@ -3,29 +3,21 @@
 //! Each directory is opened relative to its parent and no symlink is followed,
 //! so the worker reads nothing outside the directory.
 
-use crate::files::{DEPTH_MAX, NOBODY, open, open_in, open_task_file};
+use crate::files::{self, DEPTH_MAX, Directory, open, open_in, open_task_file, path_of};
+use matrixai_platform::{attributes::portable_mode, names::with_slashes};
 use matrixai_proto::v1::{CheckpointDirectory, CheckpointLink};
 use matrixai_protocol::checkpoint::{PATH_BYTES_MAX, SET_BYTES_MAX};
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs::{self, File, Metadata},
     io::{self, ErrorKind},
-    os::{
-        fd::AsRawFd as _,
-        unix::{
-            ffi::{OsStrExt as _, OsStringExt as _},
-            fs::{FileTypeExt as _, MetadataExt as _},
-        },
-    },
     path::{Path, PathBuf},
 };
 
 /// The maximum number of files, directories and links in a kept directory. It is higher than the
 /// limit of a checkpoint, because a project may contain its installed dependencies.
 pub const ENTRIES_MAX: usize = 262_144;
-/// The bits of a mode that are not the file's type.
-pub const MODE_BITS: u32 = 0o7777;
 /// The reason for leaving out an entry for which the worker lacks permission.
 pub const UNREADABLE: &str = "it may not be read";
 
@@ -77,39 +69,41 @@ impl KeptDirectory {
         Ok(tree)
     }
 
-    /// Opens a regular file by its path in the directory.
+    /// Opens a regular file by its path in the directory, and returns it with its metadata and its mode.
     ///
     /// # Errors
     /// Returns `NotFound` if the path no longer leads to a regular file without a symlink.
-    pub fn open_file(&self, path: &[u8]) -> io::Result<(File, Metadata)> {
-        let path = Path::new(OsStr::from_bytes(path));
+    pub fn open_file(&self, path: &[u8]) -> io::Result<(File, Metadata, u32)> {
+        let path = files::local_path(path)?;
         let mut parent = open(&self.task_dir, &self.name)?;
         for name in path.parent().into_iter().flatten() {
-            parent = open_in(&descriptor_path(&parent), name)?;
+            parent = open_in(&path_of(&parent), name)?;
         }
-        let file = descriptor_path(&parent).join(path.file_name().unwrap_or_default());
-        open_task_file(&file, self.as_nobody).map_err(|error| {
+        let file = path_of(&parent).join(path.file_name().unwrap_or_default());
+        let (opened, found) = open_task_file(&file, self.as_nobody).map_err(|error| {
             let is_file = fs::symlink_metadata(&file).is_ok_and(|found| self.may_save(&found));
             if is_file { error } else { ErrorKind::NotFound.into() }
-        })
+        })?;
+        let mode = portable_mode(&file, &found);
+        Ok((opened, found, mode))
     }
 
     fn may_save(&self, found: &Metadata) -> bool {
-        found.is_file() && (!self.as_nobody || found.uid() == NOBODY)
+        found.is_file() && (!self.as_nobody || files::is_nobodys(found))
     }
 
     fn scan_directory(
         &self,
         tree: &mut Tree,
-        dir: &File,
+        dir: &Directory,
         prefix: &[u8],
         depth: usize,
     ) -> io::Result<()> {
-        let here = descriptor_path(dir);
+        let here = path_of(dir);
         // A name that is replaced meanwhile can be listed twice, even with different types.
         let names = fs::read_dir(&here)?.take(ENTRIES_MAX + 1).map(|entry| Ok(entry?.file_name()));
         for name in names.collect::<io::Result<BTreeSet<_>>>()? {
-            let path = [prefix, name.as_bytes()].concat();
+            let path = [prefix, name.as_encoded_bytes()].concat();
             if path.len() > PATH_BYTES_MAX || depth > DEPTH_MAX {
                 tree.omitted.push((path, "its path is too long"));
             } else if let Err(error) = self.scan_entry(tree, (&here, &name), &path, depth) {
@@ -136,23 +130,21 @@ impl KeptDirectory {
         let (kind, path) = (metadata.file_type(), path.to_vec());
         if kind.is_dir() {
             let (dir, prefix) = (open_in(parent, name)?, [&path[..], b"/"].concat());
-            tree.directories.push(CheckpointDirectory { path, mode: metadata.mode() & MODE_BITS });
+            let mode = portable_mode(&parent.join(name), &metadata);
+            tree.directories.push(CheckpointDirectory { path, mode });
             self.scan_directory(tree, &dir, &prefix, depth + 1)?;
         } else if kind.is_symlink() {
-            let target = fs::read_link(parent.join(name))?.into_os_string().into_vec();
+            let target = fs::read_link(parent.join(name))?.into_os_string().into_string();
+            let target =
+                target.map_or_else(OsString::into_encoded_bytes, |text| with_slashes(&text).into());
             tree.links.push(CheckpointLink { path, target });
         } else if self.may_save(&metadata) {
             tree.bytes = tree.bytes.saturating_add(metadata.len());
             tree.files.push(ScannedFile { path, metadata });
         } else if kind.is_file() {
             tree.omitted.push((path, "it belongs to another user"));
-        } else if kind.is_socket() {
-            tree.omitted.push((path, "it is a socket"));
-        } else if kind.is_fifo() {
-            tree.omitted.push((path, "it is a named pipe"));
-        } else if metadata.rdev() != 0 {
-            // The device 0 is not the user's: it is the whiteout of a deleted file in an overlay.
-            tree.omitted.push((path, "it is a device"));
+        } else if let Some(reason) = files::special_kind(&metadata) {
+            tree.omitted.push((path, reason));
         }
         Ok(())
     }
@@ -184,8 +176,4 @@ pub fn check_size(bytes: u64) -> io::Result<()> {
 pub fn limit_error(limit: &str) -> io::Error {
     let text = format!("it has more than {limit}, so move some files out of it");
     io::Error::new(ErrorKind::FileTooLarge, text)
-}
-
-fn descriptor_path(dir: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
 }

@@ -47,10 +47,10 @@ pub(super) fn downloaded(spec: &ArraySpec, observer: &dyn Observer) -> Result<Ve
                 named.location
             )));
         }
-        let root = named.download(observer)?;
-        files.extend(named.objects.iter().map(|object| UploadEntry {
+        let (_, paths) = named.download(observer)?;
+        files.extend(named.objects.iter().zip(paths).map(|(object, local)| UploadEntry {
             path: path_of(name, &named, object),
-            source: Source::Explicit(root.join(named.relative(object))),
+            source: Source::Explicit(local),
             bytes: object.bytes,
             executable: false,
         }));

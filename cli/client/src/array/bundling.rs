@@ -87,6 +87,7 @@ pub(super) fn split_off_bundle(
         crate::urls::refuse(input.source).map_err(|error| error.context("an input"))?;
         files.extend(directory::named_input(input.name, input.source, base, observer.as_ref())?);
     }
+    directory::report_crlf_scripts(&files, observer.as_ref());
     if spec.wasm.is_some() {
         files.extend(bucket_inputs::downloaded(spec, observer.as_ref())?);
     }
@@ -173,6 +174,7 @@ pub(super) fn split_off_bundle(
         )?;
         observer.notice(directory::summary(&project_files));
         omitted.report(observer.as_ref());
+        directory::report_crlf_scripts(&project_files, observer.as_ref());
         files = overlay(files, project_files);
     }
     let mut files = overlay(needed.unwrap_or_default(), files);

@@ -7,13 +7,17 @@ use crate::{
 };
 use ignore::WalkBuilder;
 use matrixai_images::symlinks::portable_target;
+use matrixai_platform::{
+    attributes::{check_readable, portable_mode},
+    dirs,
+    fs::{FileStatus, canonicalize, permission_bits},
+    names::{NameRules, with_slashes},
+};
 use matrixai_protocol::array::{PACK_FILES_MAX, PATH_BYTES_MAX, is_contained_path};
-use rustix::fs::Access;
 use std::{
     collections::BTreeSet,
-    fs::{self, Metadata},
-    io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    fs::{self, File, Metadata},
+    io::{self, BufRead as _, BufReader, Read as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -22,6 +26,8 @@ use std::{
 const FOLDER_BYTES_MAX: u64 = 10 << 30;
 /// The size of the largest file that is checked for containing a private key, in bytes.
 const KEY_BYTES_MAX: u64 = 8 << 10;
+/// The parts of a file name that suggest a checksum.
+const CHECKSUM_WORDS: [&str; 7] = ["sha2", "sha3", "blake", "checksum", "sums", "hash", "digest"];
 /// Files that identify the data directory of a coordinator, a worker or `up`.
 const DATA_DIR_MARKERS: [&str; 3] = ["node.key", "machine.key", "keys/buyer.key"];
 /// Files that identify a Python virtual environment or conda environment, which would not work on
@@ -30,6 +36,8 @@ const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 /// The directory that holds the backups of project files that outputs have replaced. It contains
 /// its own `.gitignore`, so it is neither uploaded nor committed.
 pub const BACKUP_DIR: &str = ".matrixai-replaced";
+const FIRST_LINE_BYTES_MAX: u64 = 1 << 10;
+const CRLF_WARNINGS_MAX: usize = 5;
 const UNREADABLE: &str = "not readable";
 const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with --input";
 
@@ -61,8 +69,8 @@ pub(super) fn named_input(
         return Ok(files);
     }
     let (source, bytes) = if metadata.is_file() && metadata.len() > 0 {
-        rustix::fs::access(&at, Access::READ_OK).map_err(|error| failed(error.into()))?;
-        (Source::Explicit(at), metadata.len())
+        check_readable(&at, &metadata).map_err(failed)?;
+        (Source::Explicit(at.clone()), metadata.len())
     } else {
         // Pipes and similar files do not report their size, so they are read now.
         let bytes = text::bytes(&at)?;
@@ -73,7 +81,7 @@ pub(super) fn named_input(
         path: name.to_owned(),
         source,
         bytes,
-        executable: is_executable(&metadata),
+        executable: is_executable(&at, &metadata),
     }])
 }
 
@@ -82,7 +90,7 @@ pub(super) fn named_input(
 fn named_folder(folder: &Path, name: &str) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
     let failed =
         |error: &dyn std::fmt::Display| Error::local(&format!("read {}", folder.display()), error);
-    let root = fs::canonicalize(Path::new(".").join(folder)).map_err(|error| failed(&error))?;
+    let root = canonicalize(Path::new(".").join(folder)).map_err(|error| failed(&error))?;
     let scan = Scan { root: &root, name: Path::new(name), is_named: true, image: None };
     let mut walk = walk(&root, None);
     walk.standard_filters(false);
@@ -95,9 +103,9 @@ pub(super) fn project_files(
     folder: &Path,
     image: Option<&Path>,
 ) -> Result<(Vec<UploadEntry>, OmittedPaths)> {
-    let folder = fs::canonicalize(Path::new(".").join(folder));
+    let folder = canonicalize(Path::new(".").join(folder));
     let folder = folder.map_err(|error| Error::local("read the current directory", error))?;
-    let home = std::env::var_os("HOME").and_then(|home| fs::canonicalize(home).ok());
+    let home = dirs::home().and_then(|home| canonicalize(home).ok());
     if folder.parent().is_none() || home.as_ref() == Some(&folder) || is_data_dir(&folder) {
         let folder = folder.display();
         return Err(Error::usage(format!(
@@ -124,6 +132,29 @@ pub(super) fn summary(entries: &[UploadEntry]) -> Notice {
         links: count(|entry| matches!(entry.source, Source::Link(_))),
         empty_directories: count(|entry| entry.source == Source::Folder),
         bytes: entries.iter().map(|entry| entry.bytes).sum(),
+    }
+}
+
+/// Warns about scripts with CRLF line endings, which Git and editors write on Windows. Linux reports
+/// only that their interpreter is missing. The files are sent unchanged, because they may hold data.
+pub(super) fn report_crlf_scripts(entries: &[UploadEntry], observer: &dyn Observer) {
+    let has_crlf = |entry: &&UploadEntry| {
+        let (Source::Explicit(path) | Source::Discovered(path)) = &entry.source else {
+            return false;
+        };
+        let mut line = Vec::new();
+        let read = |file: File| {
+            BufReader::new(file.take(FIRST_LINE_BYTES_MAX)).read_until(b'\n', &mut line)
+        };
+        // Python accepts CRLF, and its scripts are usually passed to it.
+        (entry.path.ends_with(".sh") || entry.executable && !entry.path.ends_with(".py"))
+            && File::open(path).and_then(read).is_ok()
+            && line.ends_with(b"\r\n")
+    };
+    if NameRules::LOCAL == NameRules::Windows {
+        for entry in entries.iter().filter(has_crlf).take(CRLF_WARNINGS_MAX) {
+            observer.notice(Notice::ScriptHasCrlf { path: entry.path.clone() });
+        }
     }
 }
 
@@ -203,8 +234,8 @@ impl Scan<'_> {
         let shown = self.task_path(at);
         let Some(path) = shown
             .to_str()
+            .map(with_slashes)
             .filter(|path| path.is_empty() || is_contained_path(path))
-            .map(str::to_owned)
         else {
             if !self.is_named {
                 return Ok(Err(
@@ -225,7 +256,8 @@ impl Scan<'_> {
             Err(error) => return unreadable(error),
         };
         if metadata.is_symlink() {
-            let relative = at.strip_prefix(self.root).unwrap_or(at).to_string_lossy();
+            let relative =
+                with_slashes(&at.strip_prefix(self.root).unwrap_or(at).to_string_lossy());
             match (portable_target(self.root, &relative), fs::metadata(at)) {
                 (Err(error), _) => return unreadable(error),
                 // In an `--input` directory, a symlink into an excluded subdirectory is also
@@ -249,10 +281,8 @@ impl Scan<'_> {
         if !metadata.is_dir() && !metadata.is_file() {
             return Ok(Err("a socket, a pipe or a device"));
         }
-        let needed =
-            if metadata.is_dir() { Access::READ_OK | Access::EXEC_OK } else { Access::READ_OK };
-        if let Err(error) = rustix::fs::access(at, needed) {
-            return unreadable(error.into());
+        if let Err(error) = check_readable(at, &metadata) {
+            return unreadable(error);
         }
         if metadata.is_dir() {
             return Ok(Ok(UploadEntry {
@@ -274,12 +304,12 @@ impl Scan<'_> {
             path,
             source,
             bytes: metadata.len(),
-            executable: is_executable(&metadata),
+            executable: is_executable(at, &metadata),
         }))
     }
 
     fn leads_into_excluded(&self, link: &Path) -> bool {
-        let Ok(real) = fs::canonicalize(link) else { return false };
+        let Ok(real) = canonicalize(link) else { return false };
         real.ancestors()
             .take_while(|at| *at != self.root)
             .any(|at| excluded(at, self.image).is_some())
@@ -314,20 +344,29 @@ fn excluded(path: &Path, image: Option<FileIdentity>) -> Option<&'static str> {
 /// Whether a directory is specific to this machine, so that it is never uploaded and downloaded
 /// outputs are never written into it.
 pub(super) fn is_local_only(folder: &Path) -> bool {
-    folder.file_name().is_some_and(|name| name == "__pycache__")
+    let rules = NameRules::LOCAL;
+    folder
+        .file_name()
+        .is_some_and(|name| rules.fold(&name.to_string_lossy()) == rules.fold("__pycache__"))
         || ENVIRONMENT_MARKERS.iter().any(|mark| folder.join(mark).exists())
         || is_data_dir(folder)
 }
 
 /// Whether a file holds the private key of an account, a machine or a certificate. A checksum file
-/// has the same format, so the file must also be owner-only or end in `.key`.
+/// has the same format, so the file must also be owner-only or end in `.key`. Windows has no
+/// modes, so there every such file counts as a key unless its name suggests a checksum.
 pub(super) fn is_key(path: &Path, metadata: &Metadata) -> bool {
-    let looks_private = metadata.permissions().mode() & 0o077 == 0
+    let is_named_as_checksum = || {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        CHECKSUM_WORDS.iter().any(|word| name.contains(word))
+    };
+    let looks_private = permission_bits(metadata)
+        .map_or_else(|| !is_named_as_checksum(), |mode| mode & 0o077 == 0)
         || path.extension().is_some_and(|ending| ending == "key");
     if !looks_private || !metadata.is_file() || metadata.len() > KEY_BYTES_MAX {
         return false;
     }
-    let Ok(text) = fs::read_to_string(path) else { return false };
+    let Ok(Ok(text)) = fs::read(path).map(text::utf8) else { return false };
     let text = text.trim();
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
         || text
@@ -365,17 +404,18 @@ fn walk(folder: &Path, image: Option<FileIdentity>) -> WalkBuilder {
 }
 
 fn identity(path: &Path) -> Option<FileIdentity> {
-    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
+    FileStatus::of_path(path).ok().map(|status| status.identity())
 }
 
-fn is_executable(metadata: &Metadata) -> bool {
-    metadata.permissions().mode() & 0o111 != 0
+fn is_executable(path: &Path, metadata: &Metadata) -> bool {
+    portable_mode(path, metadata) & 0o111 != 0
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn only_project_files_are_uploaded() {

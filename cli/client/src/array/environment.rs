@@ -5,6 +5,7 @@ use crate::{
     Error, Result, text,
     transfer::packing::{Source, UploadEntry},
 };
+use matrixai_platform::names::with_slashes;
 use matrixai_proto::v1;
 use matrixai_protocol::{Sha256, array::is_contained_path};
 use std::{
@@ -48,7 +49,9 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
         let bytes = text::bytes_of(&root.join(&relative_path), text::TEXT_FILE_BYTES_MAX)?;
         let text = text::utf8(bytes.clone())
             .map_err(|reason| Error::usage(format!("{relative_path}: {reason}")))?;
-        for named in text.replace("\\\n", "").lines().filter_map(included_file) {
+        for named in
+            text.replace("\r\n", "\n").replace("\\\n", "").lines().filter_map(included_file)
+        {
             let outside = || {
                 Error::usage(format!(
                     "{relative_path} includes {named}, which is outside the job's directory"
@@ -112,7 +115,7 @@ fn normalise_relative(path: &Path) -> Option<String> {
             Component::RootDir | Component::Prefix(_) => return None,
         }
     }
-    plain.to_str().filter(|path| is_contained_path(path)).map(str::to_owned)
+    plain.to_str().map(with_slashes).filter(|path| is_contained_path(path))
 }
 
 #[cfg(test)]

@@ -17,12 +17,12 @@ use crate::{
 };
 use destination::{Destination, Refusal};
 use matrixai_images::symlinks::destination_of;
+use matrixai_platform::{fs::symlink, names::with_slashes};
 use matrixai_proto::v1::{self, OutputFile, TaskRecord};
 use matrixai_protocol::array::{is_contained_path, task_file_path};
 use std::{
     collections::BTreeSet,
     fs, io,
-    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -54,7 +54,8 @@ impl Client {
     /// [`Client::wait_for_final_save`].
     ///
     /// Paths come from untrusted machines, so nothing is written outside the directory or through a
-    /// symlink. See [`FetchedOutputs::check_complete`].
+    /// symlink. A name that this system cannot hold is changed, which the observer is told. See
+    /// [`FetchedOutputs::check_complete`].
     ///
     /// # Errors
     /// Fails if the job is not an array job, has no such task or saves no files, and if a download
@@ -89,8 +90,10 @@ impl Client {
             ));
         }
         let wanted = |record: &TaskRecord| task.is_none_or(|task| task_index(record) == task);
-        write(self, (job, array.tasks), &mut Destination::new(directory.to_owned(), None), wanted)
-            .await
+        let mut destination = Destination::new(directory.to_owned(), None);
+        let fetched = write(self, (job, array.tasks), &mut destination, wanted).await;
+        destination.names.report(&**self.observer());
+        fetched
     }
 
     /// Copies the output files that the coordinators have to the job's bucket. Machines leave there the
@@ -114,11 +117,15 @@ impl Client {
         let entry =
             crate::cache::CacheEntry::open("outputs", &matrixai_protocol::sha256(&[&job.id]))?;
         let layout = (job, if by_task { u64::MAX } else { 1 });
-        let mut fetched =
-            write(self, layout, &mut Destination::new(entry.path.clone(), None), |_| true).await?;
+        let mut destination = Destination::new(entry.path.clone(), None);
+        let mut fetched = write(self, layout, &mut destination, |_| true).await?;
         let observer = std::sync::Arc::clone(self.observer());
         transfer::packing::run_blocking(move || {
-            crate::buckets::upload(&prefix, &entry.path, &mut fetched.files, &*observer)?;
+            let key = |path: &Path| {
+                let local = path.strip_prefix(&destination.root).unwrap_or(path).to_string_lossy();
+                destination.names.remote_path(&with_slashes(&local)).to_owned()
+            };
+            crate::buckets::upload(&prefix, &key, &mut fetched.files, &*observer)?;
             fs::remove_dir_all(&entry.path).ok();
             Ok(Some(fetched))
         })
@@ -139,8 +146,9 @@ impl Client {
     ) -> Result<FetchedOutputs> {
         let tasks = job.array.as_ref().map_or(0, |array| array.tasks);
         let mut destination = Destination::new(directory.to_owned(), Some(key_file.to_owned()));
-        let fetched = write(self, (job, tasks), &mut destination, |_| true).await?;
-        Ok(FetchedOutputs { replaced: destination.replaced.len() as u64, ..fetched })
+        let fetched = write(self, (job, tasks), &mut destination, |_| true).await;
+        destination.names.report(&**self.observer());
+        Ok(FetchedOutputs { replaced: destination.replaced.len() as u64, ..fetched? })
     }
 }
 
@@ -161,12 +169,17 @@ async fn write(
             for file in task.outputs.iter().filter(|file| !(has_failed && file.is_missing())) {
                 match (file.kind.as_str(), local_path(tasks, task, file)) {
                     _ if file.in_bucket => fetched.in_bucket += 1,
-                    ("", Ok(path)) if file.problem.is_empty() => files.push((file, path)),
-                    (OutputFile::FOLDER, Ok(path)) => fetched.make_folder(destination, &path)?,
+                    ("", Ok(path)) if file.problem.is_empty() => {
+                        files.push((file, destination.names.local_path(&path)))
+                    }
+                    (OutputFile::FOLDER, Ok(path)) => {
+                        let path = destination.names.local_path(&path);
+                        fetched.make_folder(destination, &path)?;
+                    }
                     (OutputFile::LINK, Ok(path))
                         if destination_of(&file.path, &file.target).is_some() =>
                     {
-                        links.push((path, file.target.as_str()));
+                        links.push((destination.names.local_path(&path), file.target.as_str()));
                     }
                     (OutputFile::LINK, Ok(path)) => {
                         fetched.omitted.add(path, "it is a link that leads out of the folder")
@@ -256,7 +269,10 @@ impl FetchedOutputs {
         let arriving: BTreeSet<&str> = links.iter().map(|(path, _)| path.as_str()).collect();
         let mut created = Vec::new();
         for (path, target) in links {
-            if let Err(refusal) = destination.check_link(path, target, &arriving) {
+            let supported = destination.check_link_support(path, target);
+            if let Err(refusal) =
+                supported.and_then(|()| destination.check_link(path, target, &arriving))
+            {
                 self.omitted.add(path, refusal);
                 continue;
             }
@@ -277,7 +293,7 @@ fn replace_with_link(link: &Path, target: &str) -> io::Result<()> {
     fs::create_dir_all(link.parent().unwrap_or(Path::new("")))?;
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => symlink(target, link),
+        _ => symlink(Path::new(target), link),
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
 use crate::encryption::TrustedOwner;
 use crate::{Error, Observer, Result, convert, market::VerifierQuery};
 use matrixai_encryption::{Cipher, DataRole};
+use matrixai_platform::names::with_slashes;
 use matrixai_proto::v1;
 use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
@@ -398,6 +399,7 @@ pub(super) fn assemble(
 /// Normalises an output path: `./out/` becomes `out`, and `.` becomes `*`. An absolute path is left
 /// unchanged, to be refused later.
 pub(super) fn normalise_output_path(path: &str) -> String {
+    let path = &*with_slashes(path);
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     match parts.is_empty() {
         _ if path.is_empty() || path.starts_with('/') => path.to_owned(),

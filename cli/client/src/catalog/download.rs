@@ -7,7 +7,12 @@ use super::{lookup::defective, verdict};
 use crate::{
     Client, Error, Result, Signer, TransferDirection,
     cache::cache_dir,
+    names::DownloadNames,
     transfer::{self, TransferProgress},
+};
+use matrixai_platform::{
+    fs::{open, rename},
+    names::NameRules,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_views::CatalogListing;
@@ -15,7 +20,6 @@ use staging::StagingDir;
 use std::{
     fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -30,7 +34,7 @@ impl Client {
         self.submit_one(signer, Kind::BuyListing(buy)).await.map(drop)
     }
 
-    /// Returns the name of a listing's file or directory, and the files in it.
+    /// Returns the local name of a listing's file or directory, and the files in it.
     ///
     /// # Errors
     /// Fails if the listing is sold by use, or its manifest is missing or invalid.
@@ -51,7 +55,7 @@ impl Client {
                     && pack.files.iter().map(|file| file.bytes).sum::<u64>() == listing.terms.bytes
             })
             .ok_or_else(|| defective(listing, "its files have invalid names or sizes"))?;
-        Ok((root.to_owned(), pack.clone()))
+        Ok((NameRules::LOCAL.local_name(root), pack.clone()))
     }
 
     /// Downloads a listing that the account has bought. The file or directory appears at `path`
@@ -70,7 +74,7 @@ impl Client {
         if !listing.terms.training.is_empty() {
             verdict::check_weights(&self.job(&listing.terms.training).await?, &complete)?;
         }
-        fs::rename(complete, path).map_err(failed)
+        rename(&complete, path).map_err(failed)
     }
 
     /// Returns the path that stands for a listing in a job's options. For a purchased listing, this
@@ -128,16 +132,13 @@ impl Client {
         let progress =
             TransferProgress::start(self, TransferDirection::Download, listing.terms.bytes);
         let (mut parts, mut part, mut offset) = (pack.parts.iter(), Vec::new(), 0);
+        let mut names = DownloadNames::new(NameRules::LOCAL, directory);
         for file in &pack.files {
-            let path = directory.join(&file.path);
+            let path = directory.join(names.local_path(&file.path));
             fs::create_dir_all(path.parent().unwrap_or(directory)).map_err(failed)?;
             let mode = if file.executable { 0o777 } else { 0o666 };
-            let mut written = File::options()
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(&path)
-                .map_err(failed)?;
+            let mut written =
+                open(File::options().write(true).create_new(true), &path, mode).map_err(failed)?;
             let mut left = file.bytes;
             while left > 0 {
                 if offset == part.len() {
@@ -152,6 +153,7 @@ impl Client {
                 (offset, left) = (offset + count, left - count as u64);
             }
         }
+        names.report(&**self.observer());
         Ok(())
     }
 }

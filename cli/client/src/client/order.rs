@@ -5,9 +5,8 @@
 //! ignored.
 
 use matrixai_files::{ORDINARY, Survives};
+use matrixai_platform::fs::create_private_dir_all;
 use std::{
-    fs::DirBuilder,
-    os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -89,7 +88,7 @@ impl CoordinatorOrder {
         lines.extend(
             self.records().into_iter().filter(|line| !line.starts_with(&key)).take(RECORDS_MAX - 1),
         );
-        DirBuilder::new().recursive(true).mode(0o700).create(file.parent()?).ok()?;
+        create_private_dir_all(file.parent()?).ok()?;
         // Another command may read the file at this moment, so it is replaced as a whole.
         let text = lines.join("\n") + "\n";
         matrixai_files::replace(file, text.as_bytes(), ORDINARY, Survives::Kill).ok()

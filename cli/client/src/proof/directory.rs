@@ -4,6 +4,7 @@
 use crate::{Error, Result};
 use matrixai_files::{ORDINARY, Replacement, Survives};
 use matrixai_model::WeightFile;
+use matrixai_platform::console::quote;
 use matrixai_proof::audit::EvidenceFile;
 use std::{
     fmt::Display,
@@ -32,12 +33,11 @@ pub fn unproven(reason: impl Display) -> Error {
 /// job's owner can challenge. `options` make `dispute open` recompute that same result.
 pub fn disputable(error: Error, directory: &Path, options: &[&str]) -> Error {
     let directory = directory.display().to_string();
-    let arguments =
-        shlex::try_join([directory.as_str()].into_iter().chain(options.iter().copied()));
+    let words = [directory.as_str()].into_iter().chain(options.iter().copied());
+    let arguments = words.map(quote).collect::<Vec<_>>().join(" ");
     error.with_hint(format!(
-        "; if you bought this result, run `matrixai dispute open {}` soon, because the time for a \
-         challenge is limited",
-        arguments.as_deref().unwrap_or("DIRECTORY --all")
+        "; if you bought this result, run `matrixai dispute open {arguments}` soon, because the time for a \
+         challenge is limited"
     ))
 }
 

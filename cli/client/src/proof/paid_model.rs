@@ -11,6 +11,7 @@ use crate::{
     training::language::{MANIFEST, STAGES_MANIFEST, earlier_files},
 };
 use matrixai_files::sync_parent;
+use matrixai_platform::fs::{canonicalize, rename};
 use matrixai_protocol::sha256;
 use std::{
     fs, io,
@@ -38,7 +39,7 @@ impl PaidModel {
             None => short_id(&sha256(&[&fs::read(directory.join(marker)).unwrap_or_default()])),
         };
         // A path such as `.` has no name of its own, and a link may lead to another file system.
-        let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
+        let directory = canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
         let candidate = |number: u32| {
             let mut name = directory.clone().into_os_string();
             name.push(if number == 1 { format!(".{id}") } else { format!(".{id}.{number}") });
@@ -86,7 +87,7 @@ impl PaidModel {
         fs::set_permissions(&self.aside, fs::metadata(&self.directory)?.permissions())?;
         fs::copy(self.directory.join(MANIFEST), self.aside.join(MANIFEST))?;
         for name in names.iter().filter(|name| self.directory.join(name).exists()) {
-            fs::rename(self.directory.join(name), self.aside.join(name))?;
+            rename(&self.directory.join(name), &self.aside.join(name))?;
         }
         sync_parent(&self.aside.join(MANIFEST))?;
         sync_parent(&self.aside)

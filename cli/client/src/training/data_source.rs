@@ -7,6 +7,7 @@ use crate::{Error, ErrorKind, Notice, Observer, Result};
 use globset::{GlobBuilder, GlobMatcher};
 use ignore::WalkBuilder;
 use matrixai_hub::{Hub, HubDataset, HubError};
+use matrixai_platform::names::with_slashes;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -98,7 +99,8 @@ impl InputReader {
         // The directory of a job file may have wildcards in its own name.
         let is_directory = |path: &&Path| self.resolve(path).join(".").is_dir();
         let root = argument.ancestors().find(is_directory).unwrap_or(Path::new(""));
-        let pattern = argument.strip_prefix(root).unwrap_or(argument).to_string_lossy();
+        let pattern =
+            with_slashes(&argument.strip_prefix(root).unwrap_or(argument).to_string_lossy());
         let depth =
             (!pattern.is_empty() && !pattern.contains("**")).then(|| pattern.split('/').count());
         let (directory, mut paths) = (self.resolve(root).join("."), Vec::new());
@@ -121,7 +123,7 @@ impl InputReader {
                         entry
                             .path()
                             .strip_prefix(&directory)
-                            .map(|path| path.to_string_lossy().into_owned()),
+                            .map(|path| with_slashes(&path.to_string_lossy())),
                     );
                 }
                 // An entry that a pattern cannot match need not be readable.
@@ -167,13 +169,13 @@ impl InputReader {
         {
             return Err(too_large(limits.bytes));
         }
-        let directory = found.download(&*self.observer)?;
-        let file = |object| {
+        let (_, paths) = found.download(&*self.observer)?;
+        let file = |(object, path)| {
             let relative = found.relative(object);
             let name = if found.is_prefix() { Path::new(root).join(relative) } else { url.into() };
-            SourceFile { name, path: directory.join(relative) }
+            SourceFile { name, path }
         };
-        let mut files: Vec<SourceFile> = found.objects.iter().map(file).collect();
+        let mut files: Vec<SourceFile> = found.objects.iter().zip(paths).map(file).collect();
         files.sort_by(|one, other| one.name.as_os_str().cmp(other.name.as_os_str()));
         Ok(SourceFiles { files, notes })
     }

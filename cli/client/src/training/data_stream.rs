@@ -7,13 +7,13 @@ use super::{
 };
 use crate::{Error, Result};
 use flate2::read::MultiGzDecoder;
+use matrixai_platform::fs::FileExt as _;
 use matrixai_protocol::{Hash, sha256};
 use matrixai_tables::{RowGroups, TEXT_BYTES_MAX};
 use matrixai_texts::{content::DataContent, parts::PartFormat};
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Read, Seek},
-    os::unix::fs::FileExt,
 };
 
 /// The size of a part of a text, in bytes. A part of a Parquet file is larger, because a process decodes it.

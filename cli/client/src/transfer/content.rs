@@ -4,6 +4,7 @@
 use super::progress::Progress;
 use futures::{StreamExt as _, stream};
 use matrixai_encryption::NamedArtifact;
+use matrixai_platform::fs::FileExt as _;
 use matrixai_proto::membership::MemberChannel;
 use matrixai_proto::{
     artifacts,
@@ -12,7 +13,6 @@ use matrixai_proto::{
 use std::{
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
     sync::{Arc, OnceLock},
 };
 use tonic::Status;

@@ -4,11 +4,12 @@ use super::{FailoverDownload, Received, TransferProgress, content::Content};
 use crate::{Client, Error, Result, TransferDirection};
 use matrixai_encryption::{Cipher, NamedArtifact};
 use matrixai_model::WeightFile;
+use matrixai_platform::fs::rename;
 use matrixai_proto::artifacts::Download;
 use matrixai_protocol::{Hash, sha256};
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::{self, Seek as _, SeekFrom, Write as _},
     path::Path,
     sync::Arc,
 };
@@ -75,7 +76,10 @@ impl Client {
         let partial =
             path.with_file_name(format!(".matrixai-{}.part", hex::encode(&address[..12])));
         path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-        let mut file = File::options().create(true).append(true).open(&partial).map_err(failed)?;
+        // Windows cannot truncate a file that is open for appending.
+        let opened = File::options().create(true).write(true).truncate(false).open(&partial);
+        let mut file = opened.map_err(failed)?;
+        file.seek(SeekFrom::End(0)).map_err(failed)?;
         let fresh = || Download::new(&address, mask.stored_bytes(bytes_max));
         let resumed = fresh().resuming_after(WeightFile::map(&partial).map_err(failed)?.bytes());
         let (mut download, mut progress) = (FailoverDownload::new(self, &address, resumed), None);
@@ -92,7 +96,7 @@ impl Client {
                 }
                 Received::End => break,
                 Received::WrongHash => {
-                    file.set_len(0).map_err(failed)?;
+                    file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
                     download.start_again(fresh()).await?;
                 }
             }
@@ -101,7 +105,7 @@ impl Client {
         let decrypt = move || {
             let file = File::options().read(true).write(true).open(&partial)?;
             match cipher.decrypt_named_file(&hash, &file)? {
-                Ok(()) => fs::rename(&partial, target)
+                Ok(()) => rename(&partial, &target)
                     .and_then(|()| file.metadata())
                     .map(|found| Ok(found.len())),
                 Err(tampered) => fs::remove_file(&partial).map(|()| Err(tampered)),

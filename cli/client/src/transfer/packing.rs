@@ -8,7 +8,7 @@ use matrixai_images::FoundImage;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, array::PACK_PART_BYTES_MAX, sha256};
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read},
     path::PathBuf,
     sync::Arc,
@@ -116,9 +116,7 @@ pub(crate) async fn files(
     }
     for file in large {
         let name = match &file.source {
-            Source::Explicit(path) | Source::Discovered(path) => {
-                fs::metadata(path).ok().and_then(|at| upload_cache::cache_key(&at, &[]))
-            }
+            Source::Explicit(path) | Source::Discovered(path) => upload_cache::cache_key(path, &[]),
             Source::Buffered(_) | Source::Folder | Source::Link(_) => None,
         };
         let parts = match claim_existing(store, name, file.bytes, transfer).await {
@@ -144,8 +142,7 @@ pub(crate) async fn layer(
     let Some(layer) = image.layers.get(index) else { return Ok(Vec::new()) };
     // The cache key for an archive includes the file's metadata, because a damaged archive may have
     // been rewritten with the same layer ids.
-    let archived =
-        || upload_cache::cache_key(&fs::metadata(image.file.as_ref()?).ok()?, &layer.diff_id);
+    let archived = || upload_cache::cache_key(image.file.as_ref()?, &layer.diff_id);
     let name = layer.digest.or_else(archived);
     if let Some(parts) = claim_existing(store, name, layer.bytes, transfer).await {
         return Ok(parts);
@@ -276,6 +273,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 mod tests {
     use super::*;
     use crate::Silent;
+    use std::fs;
 
     fn file(source: Source, bytes: u64) -> UploadEntry {
         UploadEntry { path: "a".to_owned(), source, bytes, executable: false }

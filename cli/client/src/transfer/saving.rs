@@ -6,15 +6,14 @@ use super::{FailoverDownload, Received, TransferProgress};
 use crate::{Client, Error, Result, format::short_id};
 use futures::{StreamExt, TryStreamExt, stream};
 use matrixai_encryption::{Cipher, DataRole};
+use matrixai_platform::fs::{no_follow, permission_bits, rename, set_file_mode, set_mode};
 use matrixai_proto::artifacts::Download;
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::PACK_PART_BYTES_MAX;
 use matrixai_protocol::{MODEL_BYTES_MAX, Sha256, array::SAVED_BYTES_MAX};
-use rustix::fs::OFlags;
 use std::{
-    fs::{self, File, OpenOptions, Permissions},
+    fs::{self, File, OpenOptions},
     io::{self, Read as _, Seek as _, SeekFrom, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::Path,
 };
 
@@ -63,20 +62,11 @@ pub(super) async fn save_at_most(
         fs::create_dir_all(folder).map_err(local)?;
         let partial = folder.join(format!(".matrixai-{}.part", short_id(&file.sha256)));
         let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(inline)
-            .custom_flags(OFlags::NOFOLLOW.bits() as i32);
+        no_follow(options.read(true).write(true).create(true).truncate(inline));
         let mut written = options.open(&partial).map_err(local)?;
-        if let Some(before) = before {
+        if let Some(mode) = before.as_ref().and_then(permission_bits) {
             // Preserve the permissions of the replaced file, so that a private file stays private.
-            written
-                .set_permissions(Permissions::from_mode(
-                    before.permissions().mode() & 0o777 | 0o600,
-                ))
-                .map_err(local)?;
+            set_file_mode(&written, mode & 0o777 | 0o600).map_err(local)?;
         }
         if inline {
             written.write_all(&file.data).map_err(local)?;
@@ -92,17 +82,20 @@ pub(super) async fn save_at_most(
             );
             return Err(Error::refused(reason));
         }
-        fs::rename(&partial, path).map_err(local)?;
+        drop(written);
+        rename(&partial, path).map_err(local)?;
     }
     // An executable file becomes executable for those who can read it, and no read permission is
     // added.
     let saved = fs::metadata(path).map_err(local)?;
-    let mode = saved.permissions().mode() & 0o777;
+    let Some(mode) = permission_bits(&saved).map(|mode| mode & 0o777) else {
+        return Ok(saved.len());
+    };
     let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
     // Some file systems have a fixed mode for all files, so a failure matters only for an
     // executable.
     if wanted != mode
-        && let Err(error) = fs::set_permissions(path, Permissions::from_mode(wanted))
+        && let Err(error) = set_mode(path, wanted)
         && file.executable
     {
         return Err(local(error));

@@ -3,13 +3,13 @@
 //!
 //! The cache is only a hint in the user's cache directory. On any failure, the file is read again.
 
+use matrixai_platform::fs::{FileStatus, create_private_dir_all};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, sha256};
 use prost::Message as _;
 use std::{
-    fs::{self, DirBuilder, Metadata},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    path::PathBuf,
+    fs,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
@@ -21,13 +21,13 @@ const ENTRY_BYTES_MAX: u64 = 1 << 20;
 const MIN_AGE: Duration = Duration::from_secs(2);
 
 /// Returns a cache key that identifies a file's contents while it is unmodified; `None` for a file
-/// that was just written.
-pub(super) fn cache_key(file: &Metadata, suffix: &[u8]) -> Option<Hash> {
+/// that was just written or cannot be examined.
+pub(super) fn cache_key(path: &Path, suffix: &[u8]) -> Option<Hash> {
+    let FileStatus { device, inode, bytes, modified, changed: (changed_s, changed_ns) } =
+        FileStatus::of_path(path).ok()?;
     let changed =
-        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(file.ctime().try_into().ok()?))?;
-    let (identity, modified) =
-        ((file.dev(), file.ino(), file.len()), (file.mtime(), file.mtime_nsec()));
-    let fingerprint = format!("{identity:?}{modified:?}{}.{}", file.ctime(), file.ctime_nsec());
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(changed_s.try_into().ok()?))?;
+    let fingerprint = format!("{:?}{modified:?}{changed_s}.{changed_ns}", (device, inode, bytes));
     (changed.elapsed().ok()? > MIN_AGE).then(|| sha256(&[fingerprint.as_bytes(), suffix]))
 }
 
@@ -40,7 +40,7 @@ pub(super) fn record(name: &Hash, parts: &[v1::PackPart]) -> Option<()> {
     let folder = folder()?;
     // The directory is private, because hashes of private files would let others confirm a guess of
     // their contents.
-    DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
+    create_private_dir_all(&folder).ok()?;
     let mut entries: Vec<_> = fs::read_dir(&folder).ok()?.flatten().collect();
     if entries.len() >= ENTRIES_MAX {
         entries

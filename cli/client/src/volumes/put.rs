@@ -9,6 +9,7 @@ use crate::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_encryption::Cipher;
+use matrixai_platform::fs::canonicalize;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, Checkpoint, CheckpointDirectory, CheckpointPart, command::Kind},
@@ -26,7 +27,6 @@ use matrixai_saves::{
 use std::{
     collections::BTreeSet,
     fs, io,
-    os::unix::ffi::OsStrExt as _,
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -271,7 +271,7 @@ fn prefixes(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 fn scan(source: &Path) -> io::Result<(KeptDirectory, Tree)> {
-    let (source, mut tree) = (fs::canonicalize(source)?, Tree::default());
+    let (source, mut tree) = (canonicalize(source)?, Tree::default());
     let metadata = fs::metadata(&source)?;
     let directory = |path: &Path| KeptDirectory {
         task_dir: path.to_owned(),
@@ -281,7 +281,7 @@ fn scan(source: &Path) -> io::Result<(KeptDirectory, Tree)> {
     match source.parent().zip(source.file_name()) {
         _ if metadata.is_dir() => Ok((directory(&source), directory(&source).scan()?)),
         Some((parent, name)) if metadata.is_file() => {
-            tree.files.push(ScannedFile { path: name.as_bytes().to_vec(), metadata });
+            tree.files.push(ScannedFile { path: name.as_encoded_bytes().to_vec(), metadata });
             Ok((directory(parent), tree))
         }
         Some(_) | None => Err(io::Error::other("it is neither a file nor a directory")),

@@ -7,8 +7,10 @@
 use crate::{
     Result,
     array::directory::{self, BACKUP_DIR},
+    names::DownloadNames,
 };
 use matrixai_images::symlinks::{destination_of, portable_target};
+use matrixai_platform::{fs::canonicalize, names::NameRules};
 use std::{
     collections::BTreeSet,
     fs::{self, Metadata},
@@ -23,6 +25,10 @@ const THROUGH_LINK: &str = "one of its parent directories is a link or a file";
 const OCCUPIED: &str = "an entry of another type already has this path";
 const LEADS_OUT: &str = "it is a link that leads out of the folder, or through another link";
 const SENSITIVE: &str = "it is, or links to, something hidden, a key or a part of an environment";
+const RUNS_IMPLICITLY: &str =
+    "Windows could run it in place of an installed program; `job fetch` downloads it";
+const NO_LINKS: &str = "it is a symbolic link, which Windows lets only privileged users create";
+const LINK_RENAMED: &str = "it is a link whose name or target had to be changed on this system";
 
 /// The reason why a task's output file is not written to its local path.
 pub(super) type Refusal = &'static str;
@@ -30,6 +36,9 @@ pub(super) type Refusal = &'static str;
 #[derive(Debug)]
 pub(super) struct Destination {
     pub(super) root: PathBuf,
+    rules: NameRules,
+    /// The source of all paths that the methods of this type receive.
+    pub(super) names: DownloadNames,
     /// The path of the key file in use, set if the download is implicit (`run`, not `job fetch`).
     /// Hidden files and Python environments are then refused too, because tools execute them
     /// unnoticed, and replaced files are backed up.
@@ -38,11 +47,33 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) const fn new(root: PathBuf, implicit: Option<PathBuf>) -> Self {
-        Self { root, implicit_key_path: implicit, replaced: BTreeSet::new() }
+    pub(super) fn new(root: PathBuf, implicit: Option<PathBuf>) -> Self {
+        Self::with_rules(NameRules::LOCAL, root, implicit)
+    }
+
+    pub(super) fn with_rules(rules: NameRules, root: PathBuf, implicit: Option<PathBuf>) -> Self {
+        let names = DownloadNames::new(rules, &root);
+        Self { root, rules, names, implicit_key_path: implicit, replaced: BTreeSet::new() }
+    }
+
+    /// Checks that this system can have a link at a local path that leads where it did on its machine.
+    pub(super) fn check_link_support(&mut self, path: &str, target: &str) -> Result<(), Refusal> {
+        if !self.rules.has_links() {
+            Err(NO_LINKS)
+        } else if self.names.keeps_link(path, &destination_of(path, target).unwrap_or_default()) {
+            Ok(())
+        } else {
+            Err(LINK_RENAMED)
+        }
     }
 
     pub(super) fn check_file(&self, path: &str) -> Result<(), Refusal> {
+        if self.implicit_key_path.is_some()
+            && !path.contains('/')
+            && self.rules.runs_implicitly(path)
+        {
+            return Err(RUNS_IMPLICITLY);
+        }
         match self.inspect(path)? {
             Some(found)
                 if found.is_dir() || self.implicit_key_path.is_some() && !found.is_file() =>
@@ -96,7 +127,7 @@ impl Destination {
 
     /// Returns the target of an existing link, if that is within the root.
     fn follow(&self, link: &str) -> Option<String> {
-        let root = fs::canonicalize(Path::new(".").join(&self.root)).ok()?;
+        let root = canonicalize(Path::new(".").join(&self.root)).ok()?;
         destination_of(link, &portable_target(&root, link).ok()??)
     }
 
@@ -200,6 +231,17 @@ mod tests {
                 "{target}"
             );
         }
+    }
+
+    #[test]
+    fn an_implicit_download_adds_no_program_to_the_current_directory_of_windows() {
+        let folder = project();
+        let windows = |implicit| {
+            Destination::with_rules(NameRules::Windows, folder.path().to_owned(), implicit)
+        };
+        assert_eq!(windows(Some(PathBuf::new())).check_file("git.bat"), Err(RUNS_IMPLICITLY));
+        assert_eq!(windows(Some(PathBuf::new())).check_file("build/tool.exe"), Ok(()));
+        assert_eq!(windows(None).check_file("git.bat"), Ok(()));
     }
 
     #[test]

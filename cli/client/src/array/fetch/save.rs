@@ -14,8 +14,9 @@ use crate::{
 };
 use futures::{StreamExt as _, stream};
 use matrixai_encryption::Cipher;
-use matrixai_files::{PRIVATE, Replacement, Survives};
+use matrixai_files::{ORDINARY, PRIVATE, Replacement, Survives};
 use matrixai_images::symlinks::destination_of;
+use matrixai_platform::fs::{permission_bits, set_file_mode, set_mode};
 use matrixai_proto::v1::{self, Checkpoint, CheckpointFile, CheckpointPart};
 use matrixai_protocol::checkpoint;
 use matrixai_protocol::{
@@ -25,10 +26,8 @@ use matrixai_protocol::{
 use std::collections::VecDeque;
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
-    fs::{self, File, Permissions},
+    fs::{self, File},
     io::{self, Read, Seek as _, SeekFrom},
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
@@ -89,8 +88,15 @@ pub(crate) async fn fetch_save(
     let unread = slices.iter().flat_map(|(part, ranges)| {
         ranges.iter().map(|range| (staging.join(hex::encode(&part.sha256)), range.clone()))
     });
-    let fetched =
-        unpack(&selected, &mut StagedParts { unread: unread.collect(), open: None }, kept, root)?;
+    let mut destination = Destination::new(root.to_owned(), None);
+    let fetched = unpack(
+        &selected,
+        &mut StagedParts { unread: unread.collect(), open: None },
+        kept,
+        &mut destination,
+    );
+    destination.names.report(&**client.observer());
+    let fetched = fetched?;
     fs::remove_dir_all(&staging).map_err(|error| staging_error(&staging, error))?;
     Ok(fetched)
 }
@@ -102,7 +108,7 @@ async fn download(
     staging: &Path,
 ) -> Result<()> {
     fs::create_dir_all(staging)
-        .and_then(|()| fs::set_permissions(staging, Permissions::from_mode(OWNER_BITS)))
+        .and_then(|()| set_mode(staging, OWNER_BITS))
         .map_err(|error| staging_error(staging, error))?;
     let mut parts: Vec<CheckpointPart> = slices.iter().map(|(part, _)| part.clone()).collect();
     let mut seen = BTreeSet::new();
@@ -180,33 +186,34 @@ fn unpack(
     manifest: &Checkpoint,
     data: &mut impl Read,
     kept: &str,
-    root: &Path,
+    destination: &mut Destination,
 ) -> Result<FetchedOutputs> {
-    let mut destination = Destination::new(root.to_owned(), None);
+    let root = destination.root.clone();
     let mut fetched = FetchedOutputs::default();
     let prefix = if kept.is_empty() { String::new() } else { format!("{kept}/") };
-    let local_path = |path: &[u8]| match str::from_utf8(path) {
-        Ok(text) if is_inside(path) => Ok(format!("{prefix}{text}")),
+    let local_path = |destination: &mut Destination, path: &[u8]| match str::from_utf8(path) {
+        Ok(text) if is_inside(path) => Ok(destination.names.local_path(&format!("{prefix}{text}"))),
         Ok(_) => Err("its path leaves the folder"),
         Err(_) => Err("its name is not valid UTF-8"),
     };
     let shown = |path: &[u8]| format!("{prefix}{}", String::from_utf8_lossy(path));
     for dir in &manifest.directories {
-        let checked =
-            local_path(&dir.path).and_then(|path| destination.check_folder(&path).map(|_| path));
+        let checked = local_path(destination, &dir.path)
+            .and_then(|path| destination.check_folder(&path).map(|_| path));
         match checked {
             Ok(path) => {
-                let mode = Permissions::from_mode(dir.mode & MODE_BITS | OWNER_BITS);
                 fs::create_dir_all(root.join(&path)).map_err(|error| write_error(&path, error))?;
                 // Some file systems have a fixed mode for all entries.
-                fs::set_permissions(root.join(&path), mode).ok();
+                set_mode(&root.join(&path), dir.mode & MODE_BITS | OWNER_BITS).ok();
             }
             Err(refusal) => fetched.omitted.add(shown(&dir.path), refusal),
         }
     }
     for file in &manifest.files {
         let mut contents = data.by_ref().take(file.bytes);
-        match local_path(&file.path).and_then(|path| destination.check_file(&path).map(|()| path)) {
+        match local_path(destination, &file.path)
+            .and_then(|path| destination.check_file(&path).map(|()| path))
+        {
             Ok(path) => {
                 write_file(file, &mut contents, &root.join(&path))
                     .map_err(|error| write_error(&path, error))?;
@@ -221,7 +228,7 @@ fn unpack(
     }
     let (mut links, mut outward) = (Vec::new(), Vec::new());
     for link in &manifest.links {
-        match (local_path(&link.path), str::from_utf8(&link.target)) {
+        match (local_path(destination, &link.path), str::from_utf8(&link.target)) {
             (Ok(path), Ok(target)) if destination_of(&path, target).is_some() => {
                 links.push((path, target));
             }
@@ -232,35 +239,43 @@ fn unpack(
         }
     }
     // A dangling link was saved as the user left it, so nothing is missing.
-    fetched.make_links(&mut destination, &links)?;
+    fetched.make_links(destination, &links)?;
     for (path, target) in outward {
         let parent = path.rsplit_once('/').map(|(parent, _)| parent);
-        match parent.map_or(Ok(true), |parent| destination.check_folder(parent)) {
+        let supported = destination.check_link_support(&path, target);
+        match supported
+            .and_then(|()| parent.map_or(Ok(true), |parent| destination.check_folder(parent)))
+        {
             Ok(_) => super::replace_with_link(&root.join(&path), target)
                 .map(|()| fetched.links += 1)
                 .map_err(|error| write_error(&path, error))?,
             Err(refusal) => fetched.omitted.add(path, refusal),
         }
     }
-    let stale =
-        if kept.is_empty() { OmittedPaths::default() } else { stale_entries(manifest, kept, root) };
+    let stale = if kept.is_empty() {
+        OmittedPaths::default()
+    } else {
+        stale_entries(manifest, kept, destination)
+    };
     Ok(FetchedOutputs { folders: count_empty_directories(manifest), stale, ..fetched })
 }
 
 /// Returns the local entries that a save lacks. They can change the meaning of the downloaded files:
 /// for example, git prefers an old loose reference to a newer packed one.
-fn stale_entries(manifest: &Checkpoint, kept: &str, root: &Path) -> OmittedPaths {
-    let files = manifest.files.iter().map(|file| &file.path);
-    let others = manifest.links.iter().map(|link| &link.path);
-    let all = files.chain(others).chain(manifest.directories.iter().map(|dir| &dir.path));
-    let saved: BTreeSet<&Path> =
-        all.flat_map(|path| Path::new(OsStr::from_bytes(path)).ancestors()).collect();
-    let (mut stale, mut unread) = (OmittedPaths::default(), vec![PathBuf::new()]);
+fn stale_entries(manifest: &Checkpoint, kept: &str, destination: &mut Destination) -> OmittedPaths {
+    let mut local = |path: &str| PathBuf::from(destination.names.local_path(path));
+    let inside = manifest::paths(manifest).filter(|path| is_inside(path));
+    let paths: Vec<PathBuf> = inside
+        .filter_map(|path| str::from_utf8(path).ok())
+        .map(|path| local(&format!("{kept}/{path}")))
+        .collect();
+    let saved: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).collect();
+    let (mut stale, mut unread) = (OmittedPaths::default(), vec![local(kept)]);
     while let Some(dir) = unread.pop() {
-        for entry in fs::read_dir(root.join(kept).join(&dir)).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(destination.root.join(&dir)).into_iter().flatten().flatten() {
             let path = dir.join(entry.file_name());
             if !saved.contains(path.as_path()) {
-                stale.add(Path::new(kept).join(path), "the save does not have it");
+                stale.add(path, "the save does not have it");
             } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 unread.push(path);
             }
@@ -274,11 +289,13 @@ fn stale_entries(manifest: &Checkpoint, kept: &str, root: &Path) -> OmittedPaths
 fn write_file(entry: &CheckpointFile, contents: &mut impl Read, path: &Path) -> io::Result<()> {
     let parent = path.parent().unwrap_or(Path::new(""));
     fs::create_dir_all(parent)?;
-    let replacement = Replacement::new(path, PRIVATE)?;
+    // Windows has no modes, and could not make a private file inherit its directory's rules again.
+    let has_modes = permission_bits(&fs::metadata(Path::new(".").join(parent))?).is_some();
+    let replacement = Replacement::new(path, if has_modes { PRIVATE } else { ORDINARY })?;
     let mut file = replacement.file();
     let mode = entry.mode.unwrap_or(if entry.executable { 0o755 } else { 0o644 });
     // Some file systems have a fixed mode for all entries.
-    file.set_permissions(Permissions::from_mode(mode & MODE_BITS)).ok();
+    set_file_mode(file, mode & MODE_BITS).ok();
     io::copy(contents, &mut file)?;
     if let Some(ns) = entry.modified_ns {
         let offset = Duration::from_nanos(ns.unsigned_abs());
@@ -303,8 +320,13 @@ fn count_empty_directories(manifest: &Checkpoint) -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use matrixai_platform::names::NameRules;
     use matrixai_proto::v1::{CheckpointDirectory, CheckpointLink};
     use std::os::unix::fs::{MetadataExt as _, symlink};
+
+    fn local(root: &Path) -> Destination {
+        Destination::new(root.to_owned(), None)
+    }
 
     fn file(path: &str, bytes: u64, mode: Option<u32>) -> CheckpointFile {
         CheckpointFile { path: path.into(), bytes, mode, ..CheckpointFile::default() }
@@ -329,7 +351,8 @@ mod tests {
             links: vec![link("newest", "a/key")],
             ..Checkpoint::default()
         };
-        let fetched = unpack(&manifest, &mut &b"keyhi"[..], "project", root.path()).unwrap();
+        let fetched =
+            unpack(&manifest, &mut &b"keyhi"[..], "project", &mut local(root.path())).unwrap();
         assert_eq!((fetched.files.len(), fetched.links, fetched.folders), (3, 1, 1));
         let path = |name: &str| root.path().join("project").join(name);
         let found = |name: &str| fs::metadata(path(name)).unwrap();
@@ -350,12 +373,50 @@ mod tests {
             let files = paths.iter().map(|path| file(path, 0, None)).collect();
             let links = vec![link("dangling", "nowhere")];
             let manifest = Checkpoint { files, links, ..Checkpoint::default() };
-            let fetched = unpack(&manifest, &mut io::empty(), "project", root.path()).unwrap();
+            let fetched =
+                unpack(&manifest, &mut io::empty(), "project", &mut local(root.path())).unwrap();
             assert_eq!(fetched.omitted.groups().count(), 0);
             fetched.stale.groups().flat_map(|group| group.paths.clone()).collect::<Vec<_>>()
         };
         assert!(fetch(&["git/refs/main", "git/refs/old"]).is_empty());
         assert_eq!(fetch(&["git/refs/main", "git/packed"]), ["project/git/refs/old"]);
+    }
+
+    #[test]
+    fn windows_gets_every_file_under_a_name_that_it_can_hold_and_no_link() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = ["CON", "a:b", r"..\x", "name", "Name", "d./a"];
+        let files = paths.map(|path| file(path, 1, None)).into();
+        let manifest =
+            Checkpoint { files, links: vec![link("l", "name")], ..Checkpoint::default() };
+        for data in [b"123456", b"abcdef"] {
+            let mut windows =
+                Destination::with_rules(NameRules::Windows, root.path().to_owned(), None);
+            let fetched = unpack(&manifest, &mut &data[..], "project", &mut windows).unwrap();
+            let written = || fetched.files.iter().map(|(path, _)| path);
+            assert_eq!(
+                written().flat_map(|path| fs::read(path).unwrap()).collect::<Vec<_>>(),
+                data
+            );
+            let local =
+                || written().map(|of| of.strip_prefix(root.path()).unwrap().to_str().unwrap());
+            assert_eq!(NameRules::Windows.check_paths(local()), Ok(()));
+            assert!(local().map(|of| &windows.names.remote_path(of)["project/".len()..]).eq(paths));
+            assert_eq!(fetched.omitted.groups().next().unwrap().paths, ["project/l"]);
+            assert_eq!((fetched.links, fetched.stale.groups().count()), (0, 0));
+        }
+    }
+
+    #[test]
+    fn macos_gets_no_link_that_would_lead_to_another_spelling() {
+        let root = tempfile::tempdir().unwrap();
+        let files = ["a", "A"].map(|path| file(path, 0, None)).into();
+        let links = vec![link("first", "a"), link("second", "A")];
+        let manifest = Checkpoint { files, links, ..Checkpoint::default() };
+        let mut macos = Destination::with_rules(NameRules::MacOs, root.path().to_owned(), None);
+        let fetched = unpack(&manifest, &mut io::empty(), "", &mut macos).unwrap();
+        assert_eq!((fetched.files.len(), fetched.links), (2, 1));
+        assert_eq!(fetched.omitted.groups().next().unwrap().paths, ["second"]);
     }
 
     #[test]
@@ -372,7 +433,8 @@ mod tests {
             links: vec![link("out", "/etc"), link("up", "../.."), link("mine/l", "a")],
             ..Checkpoint::default()
         };
-        let fetched = unpack(&manifest, &mut &b"1234"[..], "project", root.path()).unwrap();
+        let fetched =
+            unpack(&manifest, &mut &b"1234"[..], "project", &mut local(root.path())).unwrap();
         assert_eq!((fetched.refused, fetched.links), (3, 0));
         assert_eq!(fs::read(project.join("replaced")).unwrap(), b"4");
         let count = |dir: &Path| fs::read_dir(dir).unwrap().count();

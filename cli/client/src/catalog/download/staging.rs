@@ -1,8 +1,8 @@
 //! The directory that holds a listing's files until its download is complete.
 
+use matrixai_platform::locks::DirectoryLock;
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -13,7 +13,7 @@ const PREFIX: &str = ".matrixai-listing-";
 pub(super) struct StagingDir {
     pub(super) path: PathBuf,
     /// The lock that tells other processes that the download is still running.
-    _lock: File,
+    _lock: Option<DirectoryLock>,
 }
 
 impl StagingDir {
@@ -26,9 +26,8 @@ impl StagingDir {
             }
         }
         fs::create_dir_all(&path)?;
-        let lock = File::open(&path)?;
         // On a file system without locks, no other process can take the lock either.
-        lock.try_lock().ok();
+        let lock = DirectoryLock::try_acquire(&path).ok().flatten();
         Ok(Self { path, _lock: lock })
     }
 }
@@ -41,7 +40,7 @@ impl Drop for StagingDir {
 
 fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     // An empty directory may be so new that its owner has not locked it yet.
-    if fs::read_dir(path)?.next().is_some() && File::open(path)?.try_lock().is_ok() {
+    if fs::read_dir(path)?.next().is_some() && DirectoryLock::try_acquire(path)?.is_some() {
         fs::remove_dir_all(path)?;
     }
     Ok(())

@@ -5,8 +5,9 @@ use super::{
     options::LanguageOptions,
 };
 use crate::{Error, Result};
+use matrixai_platform::locks::DirectoryLock;
 use std::{
-    fs::{self, File, TryLockError},
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -20,7 +21,7 @@ pub struct LocalOutput {
     /// The place for interrupted weights that is not the start of the training.
     aside: PathBuf,
     is_new: bool,
-    _lock: File,
+    _lock: Option<DirectoryLock>,
 }
 
 impl LocalOutput {
@@ -32,11 +33,11 @@ impl LocalOutput {
         let directory = local_output_directory(out, &options.job_name()?)?;
         let failed = |error| Error::local(&format!("write {}", directory.display()), error);
         let is_new = !directory.exists();
-        let lock = fs::create_dir_all(&directory).and_then(|()| File::open(&directory));
-        let lock = lock.map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => remove_temporary_files(&directory),
-            Err(TryLockError::WouldBlock) => {
+        fs::create_dir_all(&directory).map_err(failed)?;
+        let lock = DirectoryLock::try_acquire(&directory);
+        match lock {
+            Ok(Some(_)) => remove_temporary_files(&directory),
+            Ok(None) => {
                 return Err(Error::usage(format!(
                     "another training is writing to {}: wait for it, or choose another output \
                      directory",
@@ -44,7 +45,7 @@ impl LocalOutput {
                 )));
             }
             // Some network file systems have no locks.
-            Err(TryLockError::Error(_)) => {}
+            Err(_) => {}
         }
         let starts = [options.adapter.as_deref(), options.model.as_deref().map(Path::new)];
         let starts: Vec<_> = starts.into_iter().flatten().flat_map(fs::canonicalize).collect();
@@ -52,7 +53,7 @@ impl LocalOutput {
         if fs::canonicalize(&aside).is_ok_and(|aside| starts.contains(&aside)) {
             aside.push(INTERRUPTED);
         }
-        Ok(Self { directory, aside, is_new, _lock: lock })
+        Ok(Self { directory, aside, is_new, _lock: lock.ok().flatten() })
     }
 
     /// Returns the directory of the checkpoint and of the finished model.

@@ -9,6 +9,7 @@ use super::{
 use crate::{Error, Result};
 use matrixai_files::{ORDINARY, Replacement, Survives, sync_parent};
 use matrixai_language::transformer::Transformer;
+use matrixai_platform::{fs::canonicalize, names::NameRules};
 use matrixai_protocol::language::Lora;
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
@@ -120,7 +121,7 @@ impl ModelMetadata {
         let base =
             self.0.get(ADAPTER_CONFIG).and_then(|json| AdapterConfig::parse(json).ok()?.base);
         if base.is_some_and(|base| {
-            fs::canonicalize(directory).is_ok_and(|directory| directory == Path::new(&base))
+            canonicalize(directory).is_ok_and(|directory| directory == Path::new(&base))
         }) {
             return Err(directory_in_use(directory, "is the base model, which the adapter needs"));
         }
@@ -145,8 +146,9 @@ impl ModelMetadata {
 /// # Errors
 /// Fails if the directory is a URL, holds other files or cannot be written.
 pub fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
-    let directory =
-        out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
+    // The name of a job may have been chosen on another machine.
+    let named = || NameRules::LOCAL.local_name(&format!("{}-model", name.replace('/', "-"))).into();
+    let directory = out.map_or_else(named, Path::to_owned);
     crate::urls::refuse(&directory)?;
     let failed = |error: io::Error| Error::local(&format!("write {}", directory.display()), error);
     match fs::read_dir(&directory).map(|mut entries| entries.next().is_some()) {

@@ -7,13 +7,13 @@
 use super::{metadata::mark_output_directory, preparation::recomputing};
 use chrono::{DateTime, NaiveDateTime};
 use matrixai_files::{PRIVATE, Replacement, Survives, TEMPORARY_SUFFIX};
+use matrixai_platform::fs::FileExt as _;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256, sha256, spec::TrainingSpec};
 use prost::Message as _;
 use std::{
     fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 

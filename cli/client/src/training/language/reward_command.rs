@@ -1,12 +1,11 @@
 //! Runs a reward that is a native command, on the buyer's computer.
 
+use matrixai_platform::children::{ProcessGroup, shell};
 use matrixai_rewards::CommandRunner;
-use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     io::{self, Read, Write as _},
-    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
+    process::{Output, Stdio},
     sync::{Arc, mpsc},
     thread,
     time::Duration,
@@ -16,10 +15,14 @@ use std::{
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// The amount of a command's output that is kept.
 pub(super) const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+/// The text between a command and the hashes of its files in a reward rule.
+pub(super) const HASHES_SEPARATOR: &str = "\n# ";
 
 /// Returns the runner of commands in a working directory.
 pub(super) fn runner(directory: PathBuf) -> CommandRunner {
-    Arc::new(move |command, input| {
+    Arc::new(move |rule, input| {
+        // Not every shell takes the hashes for a comment.
+        let command = rule.rsplit_once(HASHES_SEPARATOR).map_or(rule, |(command, _)| command);
         let output =
             run((command, &directory), input, TIME_LIMIT).map_err(|error| error.to_string())?;
         if output.status.success() {
@@ -39,13 +42,12 @@ fn run(
     input: &[u8],
     time_limit: Duration,
 ) -> io::Result<Output> {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", command]).current_dir(directory);
+    let mut shell = shell(command);
+    shell.current_dir(directory);
     // In a group of its own, the command survives the Ctrl-C after which a training finishes its step.
-    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-    let mut child = shell.spawn()?;
-    let (group, pipes) =
-        (Pid::from_child(&child), (child.stdin.take(), child.stdout.take(), child.stderr.take()));
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let (mut child, group) = ProcessGroup::spawn(&mut shell)?;
+    let pipes = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (input, (sender, receiver)) = (input.to_vec(), mpsc::channel());
     // The threads are not joined, because a process that has left the group may keep a pipe open.
     thread::spawn(move || pipes.0.map(|mut pipe| pipe.write_all(&input)));
@@ -55,8 +57,7 @@ fn run(
         sender.send(child.wait().map(|status| Output { status, stdout, stderr }))
     });
     receiver.recv_timeout(time_limit).unwrap_or_else(|_| {
-        // The group may have ended by now.
-        kill_process_group(group, Signal::KILL).ok();
+        group.kill();
         Err(io::Error::other(format!("the command did not end within {} s", time_limit.as_secs())))
     })
 }

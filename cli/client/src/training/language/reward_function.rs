@@ -1,15 +1,14 @@
 //! Calls a reward that is a Python function. Its process lasts for the whole training, and exchanges
-//! lines of JSON over a Unix socket, as `sdk/python/src/matrixai/_reward_host.py` describes.
+//! lines of JSON over a local socket, as `sdk/python/src/matrixai/_reward_host.py` describes.
 
 use super::reward_command::{OUTPUT_BYTES_MAX, TIME_LIMIT};
-use rustix::process::{Pid, Signal, kill_process_group};
+use matrixai_platform::{
+    children::{self, ProcessGroup},
+    local_socket::{self, LocalStream},
+};
 use serde_json::Value;
 use std::{
     io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
-    os::{
-        fd::OwnedFd,
-        unix::{net::UnixStream, process::CommandExt as _},
-    },
     path::PathBuf,
     process::{Child, Command},
     sync::{Mutex, PoisonError},
@@ -35,8 +34,8 @@ pub(super) struct RewardFunction {
 
 #[derive(Debug)]
 struct Connection {
-    stream: BufReader<UnixStream>,
-    child: Option<Child>,
+    stream: BufReader<LocalStream>,
+    child: Option<(Child, ProcessGroup)>,
 }
 
 impl RewardFunction {
@@ -72,17 +71,18 @@ impl Connection {
 
     fn connect(source: &FunctionSource) -> io::Result<Self> {
         let (stream, child) = match source {
-            FunctionSource::Socket(path) => (UnixStream::connect(path)?, None),
+            FunctionSource::Socket(path) => (local_socket::connect(path)?, None),
             FunctionSource::File { directory, path, name } => {
-                let (stream, other) = UnixStream::pair()?;
-                let mut python = Command::new("python3");
+                let (program, options) = children::python();
+                let mut python = Command::new(program);
                 python
+                    .args(options)
                     .args(["-u", "-c", HOST, path.as_str(), name.as_str()])
                     .current_dir(directory);
                 // The function's output must not mix with a result in JSON. In a group of its own, the
                 // process survives the Ctrl-C after which a training finishes its step.
-                python.stdin(OwnedFd::from(other)).stdout(io::stderr()).process_group(0);
-                (stream, Some(python.spawn()?))
+                let (stream, child, group) = local_socket::spawn_connected(python)?;
+                (stream, Some((child, group)))
             }
         };
         let connection = Self { stream: BufReader::new(stream), child };
@@ -107,9 +107,8 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // The process may have ended by now.
-            kill_process_group(Pid::from_child(child), Signal::KILL).ok();
+        if let Some((child, group)) = &mut self.child {
+            group.kill();
             child.wait().ok();
         }
     }

@@ -16,7 +16,7 @@ pub(super) enum RewardSource<'a> {
     Script(&'a str),
     /// The path of a Python file and the name of a function, joined by a colon.
     Function(&'a str),
-    /// The path of a Unix socket, at which a Python process serves a function.
+    /// The path of a local socket, at which a Python process serves a function.
     Socket(&'a str),
     Command(&'a str),
 }

@@ -1,11 +1,12 @@
 //! Reads and compiles the rewards that the options name.
 
 use super::{
-    reward_command,
+    reward_command::{self, HASHES_SEPARATOR},
     reward_function::{FunctionSource, RewardFunction},
     reward_syntax::{self, RewardSource},
 };
 use crate::{Error, Result, text, training::InputReader};
+use matrixai_platform::children;
 use matrixai_rewards::{CommandRunner, ONE_E6, RewardError, RewardRule, Rewards, WeightedReward};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -97,9 +98,11 @@ fn rule(
         RewardSource::Script(path) => match function(in_file(path, "")?)? {
             Some(rule) => rule,
             None => {
-                let path =
-                    shlex::try_quote(path).map_err(|error| Error::usage(error.to_string()))?;
-                native(&format!("python3 {path}"), reader)
+                let (python, options) = children::python();
+                let command = children::join_words(&[&[python], options, &[path]].concat());
+                let unusable =
+                    || Error::usage("the shell cannot express this path: rename the file");
+                native(&command.ok_or_else(unusable)?, reader)
             }
         },
         RewardSource::Function(text) => {
@@ -116,11 +119,11 @@ fn rule(
 /// Returns a command with the hashes of the files that it names as a comment. They become part of the
 /// training's identity, so a training does not resume with an edited reward.
 fn native(command: &str, reader: &InputReader) -> RewardRule {
-    let paths = shlex::split(command).into_iter().flatten().map(|word| reader.resolve(&word));
+    let paths = children::split_words(command).into_iter().map(|word| reader.resolve(&word));
     let files =
         paths.filter(|path| path.is_file() && path.extension().is_none_or(|of| of != "log"));
     let contents = files.filter_map(|path| text::bytes_of(&path, FILE_BYTES_MAX).ok());
     let hashes: String =
         contents.map(|bytes| hex::encode(matrixai_protocol::sha256(&[&bytes]))).collect();
-    RewardRule::Command(format!("{command}\n# {hashes}"))
+    RewardRule::Command(format!("{command}{HASHES_SEPARATOR}{hashes}"))
 }

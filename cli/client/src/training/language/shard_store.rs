@@ -7,16 +7,15 @@ use crate::{Error, Result};
 use matrixai_files::{PRIVATE, Replacement, Survives};
 use matrixai_language::tokens::{Example, Shard, ShardEntry, ShardSource, TokenDatasetError};
 use matrixai_model::WeightFile;
+use matrixai_platform::{attributes::touch, fs::FileExt as _};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_texts::examples::Tokenized;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
-    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
-    time::SystemTime,
 };
 use tempfile::NamedTempFile;
 
@@ -143,9 +142,7 @@ impl ShardStore {
     /// Returns the shard with this hash.
     pub(super) fn shard(&self, hash: &Hash) -> Result<Vec<u8>> {
         // The cache deletes what has not been used for a week.
-        File::open(&self.directory)
-            .and_then(|directory| directory.set_modified(SystemTime::now()))
-            .ok();
+        touch(&self.directory).ok();
         let (_, blocks) =
             self.shards.iter().find(|(known, _)| known == hash).ok_or_else(|| self.damaged())?;
         Some(self.assemble(blocks)?)

@@ -18,6 +18,7 @@ use matrixai_model::{
     WeightFile,
     gguf::{is_gguf, part_names},
 };
+use matrixai_platform::fs::{FileExt as _, canonicalize};
 use matrixai_protocol::{
     Hash, Sha256,
     language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
@@ -28,7 +29,6 @@ use serde_json::Value;
 use std::{
     collections::BTreeSet,
     fmt, fs, io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -82,12 +82,8 @@ impl ModelSource {
         }
         if crate::buckets::is_bucket_url(name) {
             let found = crate::buckets::NamedObjects::find(name)?;
-            let directory = found.download(&*reader.observer)?;
-            let path = if found.is_prefix() {
-                directory
-            } else {
-                directory.join(found.relative(&found.objects[0]))
-            };
+            let (directory, mut files) = found.download(&*reader.observer)?;
+            let path = if found.is_prefix() { directory } else { files.swap_remove(0) };
             return Self::open(&path.to_string_lossy(), revision, reader);
         }
         if Self::names_gguf(name, reader) {
@@ -126,7 +122,7 @@ impl ModelSource {
         let (location, file) = if reader.resolve(name).is_file() {
             // Only the directory is canonicalised, because Hugging Face's cache links each file
             // name to a hash.
-            let file = name.rsplit('/').next().unwrap_or(name);
+            let file = name.rsplit(std::path::is_separator).next().unwrap_or(name);
             (Self::directory(&Path::new(name).with_file_name("."), reader)?, file)
         } else if let Some(model) =
             hub_model(repository, revision).filter(|_| in_repository.splitn(2, '/').all(is_plain))
@@ -179,7 +175,7 @@ impl ModelSource {
 
     pub(super) fn directory(path: &Path, reader: &InputReader) -> Result<Self> {
         let directory =
-            fs::canonicalize(reader.resolve(path)).ok().filter(|directory| directory.is_dir());
+            canonicalize(reader.resolve(path)).ok().filter(|directory| directory.is_dir());
         let file_error = || {
             format!(
                 "{} is not a directory: name the directory that contains the model's or adapter's \
@@ -353,7 +349,7 @@ impl ModelSource {
         let file = ModelFile { name: name.to_owned(), sha256: hasher.finish(), bytes };
         if matches!(self, Self::Hub(revision, _) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
-            let blob = fs::canonicalize(&path).unwrap_or(path);
+            let blob = canonicalize(&path).unwrap_or(path);
             return Err(Error::local(
                 &format!("use {}", blob.display()),
                 "the cached file is damaged; delete it so that it is downloaded again",

@@ -10,13 +10,13 @@ use matrixai_language::{
     tokens::{Example, TokenDataset},
     transformer::Transformer,
 };
+use matrixai_platform::cpu;
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
     language::{LanguageSpec, OPS_PER_FUEL},
     reading::stride,
 };
 use matrixai_texts::scratch::{self, ModelSizeOptions};
-use rustix::time::{ClockId, clock_gettime};
 
 /// The fixed cost of norms, activation functions and attention overhead, per token and layer.
 /// `WIDTH_OPS` is the additional cost per unit of hidden size.
@@ -161,10 +161,7 @@ pub(super) fn loss_tokens(tokens: &TokenDataset) -> u64 {
 /// Whether the local CPU is of this model, in which case [`measure_gain`] applies to a machine that
 /// reports the model.
 pub(super) fn is_local_cpu(model: &str) -> bool {
-    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let mut names =
-        info.lines().filter_map(|line| line.strip_prefix("model name")?.split_once(':'));
-    names.any(|(_, name)| name.split_whitespace().eq(model.split_whitespace()))
+    cpu::model_name().is_some_and(|name| name.split_whitespace().eq(model.split_whitespace()))
 }
 
 /// Measures the ratio of training speed to `fgemm` speed on the local CPU, in about 0.3 s. It uses
@@ -206,10 +203,7 @@ fn shortest_times<A, B>(
 
 /// Returns the CPU time of a successful run, in seconds.
 fn cpu_s<T>(run: impl FnOnce() -> Option<T>) -> Option<f64> {
-    let now = || {
-        let time = clock_gettime(ClockId::ThreadCPUTime);
-        time.tv_sec as f64 + time.tv_nsec as f64 * 1e-9
-    };
+    let now = || cpu::thread_time().as_secs_f64();
     let started = now();
     run().map(|_| now() - started)
 }

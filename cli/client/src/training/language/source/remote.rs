@@ -5,8 +5,9 @@ use super::{ModelSource, hub_error, map_weights};
 use crate::{Error, Result};
 use matrixai_hub::HubRevision;
 use matrixai_model::{WeightFile, gguf};
+use matrixai_platform::fs::{FileExt as _, make_sparse};
 use matrixai_protocol::language::{BaseModel, ModelFile, is_plain};
-use std::{ops::Range, os::unix::fs::FileExt as _};
+use std::ops::Range;
 
 /// The number of bytes of a GGUF file that the first request fetches. Each further request adds half
 /// of what has been fetched, until the header is complete.
@@ -52,6 +53,7 @@ impl ModelSource {
         let failed = |error| Error::local("store the header of the model", error);
         let copy = tempfile::NamedTempFile::new().map_err(failed)?;
         let file = copy.as_file();
+        make_sparse(file);
         file.set_len(length as u64).and_then(|()| file.write_all_at(&header, 0)).map_err(failed)?;
         for range in ranges {
             let Some(bytes) = fetch(range.clone())? else { return Ok(None) };
