@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import IO, Any
 
-from . import _output, _remote_frames
+from . import _output, _remote_frames, _system
 from ._errors import MatrixAIError
 from ._packing import Blob, Packed, Packer
 from ._program import Program
@@ -72,13 +72,13 @@ class Connection:
     def _run(self, program: Program, job: str) -> None:
         reason = ""
         try:
-            with suppress(BrokenPipeError), program.start(["ssh", "--job-command", job]) as child:
+            with program.start(["ssh", "--job-command", job]) as child:
                 pipes: Any = (child.stdin, child.stdout, child.stderr)
                 works = (self._write, self._read, self._read_stderr)
                 writer, reader, logger = (_start(work, pipe.buffer) for work, pipe in zip(works, pipes))
                 self._closed.wait()
                 self._outbox.put(None)
-                child.terminate()
+                _system.request_stop(child)
                 logger.join(_EXIT_TIMEOUT_S)
                 child.kill()
                 for thread in (writer, logger):

@@ -8,7 +8,6 @@ import itertools
 import json
 import os
 import pickle
-import signal
 import threading
 import time
 from collections import OrderedDict
@@ -24,6 +23,8 @@ from ._fleet import FleetJob
 from ._packing import Packed, Packer
 from ._remote_frames import Frame, Kind
 
+# The machines run Linux, whereas Windows has no such signal.
+_LINUX_SIGKILL = 9
 # A machine gets calls ahead for about this long, which hides the round trip from short ones.
 _PREFETCH_S = 0.1
 _PREFETCHED_MAX = 256
@@ -263,7 +264,7 @@ class Dispatcher:
                 return Timeout(f"a call has exceeded its time limit in {host.name}")
             case {"kind": "died", "status": int(status)}:
                 how = f"was ended by signal {-status}" if status < 0 else f"exited with status {status}"
-                advice = ". It may have run out of memory: raise `memory`" if status == -signal.SIGKILL else ""
+                advice = ". It may have run out of memory: raise `memory`" if status == -_LINUX_SIGKILL else ""
                 return JobFailed(f"the interpreter of a call {how} in {host.name}{advice}", "interpreter_died")
             case {"kind": "machine", "name": str(text)}:
                 return JobFailed(f"{host.name} has failed: {_output.printable(text[:1000])}")

@@ -38,6 +38,7 @@ _OMITTED = re.compile(
     r"|(ana)?conda(-.*)?|(lib)?mamba(py)?|menuinst|navigator-updater|pycosat|mkl-(fft|random|service)|ruamel-yaml-conda"
     r"|python-apt|python-debian|dbus-python|pygobject|pycairo|systemd-python|distro-info|unattended-upgrades|ufw"
     r"|command-not-found|cloud-init|ubuntu-.*|appnope|appscript|pyobjc(-.*)?|pywin32|pywinpty"
+    r"|pypiwin32|windows-curses|winloop|wmi|winrt-.*|triton-windows"
 )
 _TORCH_PACKAGES = {"torch", "torchaudio", "torchvision"}
 _TORCH_LABEL = re.compile(r"cpu|xpu|cu[0-9]+|rocm[0-9.]+")
@@ -68,7 +69,7 @@ def resolved(options: JobOptions, *, sends_folder: bool = False) -> Iterator[Job
     packages = _installed()
     with tempfile.TemporaryDirectory(prefix="matrixai-") as temporary:
         options["requirements"] = file = Path(temporary, _REQUIREMENTS)
-        file.write_text("".join(f"{line}\n" for line in sorted(packages.lines)), encoding="utf-8")
+        file.write_text("".join(f"{line}\n" for line in sorted(packages.lines)), encoding="utf-8", newline="\n")
         options.setdefault("no_folder", not sends_folder)
         if packages.copied:
             # A local wheel among the requirements would make the machines rebuild the environment for every job.

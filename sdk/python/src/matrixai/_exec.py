@@ -5,7 +5,6 @@ its connection closes. That also happens when this process dies, because the pro
 """
 
 import json
-import os
 import selectors
 import struct
 import subprocess
@@ -13,10 +12,11 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 from ._errors import MatrixAIError, Refused, Timeout, Unreachable, of_exit_status
 from ._program import Program
+from ._system import Pipe, request_stop
 
 # A task accepts 64 connections. The other half is left for shells and other clients.
 CONNECTIONS_MAX = 32
@@ -44,9 +44,8 @@ class _Connection:
         self._exit = ExitStack()
         self._child = self._exit.enter_context(program.start(["--output=table", "ssh", "--exec-protocol", job]))
         assert self._child.stdin and self._child.stdout and self._child.stderr
-        self._pipes = self._child.stdin, self._child.stdout, self._child.stderr
-        for pipe in self._pipes:
-            os.set_blocking(pipe.fileno(), False)
+        files = self._child.stdin, self._child.stdout, self._child.stderr
+        self._pipes = [self._exit.enter_context(closing(Pipe(file))) for file in files]
         self._received, self._stderr = bytearray(), b""
         self._is_ready = self._is_busy = False
 
@@ -65,7 +64,7 @@ class _Connection:
     ) -> list[bytes]:
         """Sends a request, unless it is empty, and returns the next message. `check` may raise to end the wait."""
         unsent = _encode(request)
-        stdin, stdout, stderr = (pipe.fileno() for pipe in self._pipes)
+        stdin, stdout, stderr = self._pipes
         self._is_busy = True
         sent_at = heard_at = time.monotonic()
         with selectors.DefaultSelector() as selector:
@@ -83,14 +82,14 @@ class _Connection:
                     text = f"the machine has not answered within {SILENCE_S:g} s after the command's time limit"
                     raise Timeout(text, "no_response")
                 for key, _ in events:
-                    if key.fd == stdin:
+                    if key.fileobj is stdin:
                         _send(stdin, unsent)
                         sent_at = now
                         if not unsent:
                             selector.unregister(stdin)
-                    elif not (chunk := os.read(key.fd, _CHUNK_BYTES)):
-                        selector.unregister(key.fd)
-                    elif key.fd == stdout:
+                    elif not (chunk := (stdout if key.fileobj is stdout else stderr).read(_CHUNK_BYTES)):
+                        selector.unregister(key.fileobj)
+                    elif key.fileobj is stdout:
                         self._received += chunk
                         heard_at = now
                     else:
@@ -108,7 +107,7 @@ class _Connection:
                 with suppress(subprocess.TimeoutExpired):
                     self._child.wait(_EXIT_WAIT_S)
             # After SIGKILL, the machine would wait five minutes for the program to return.
-            self._child.terminate()
+            request_stop(self._child)
             with suppress(subprocess.TimeoutExpired):
                 self._child.wait(_EXIT_WAIT_S)
 
@@ -238,14 +237,14 @@ def _encode(fields: Sequence[bytes]) -> deque[memoryview]:
     return deque(memoryview(piece) for piece in [_LENGTH.pack(len(fields)), *pieces] if fields)
 
 
-def _send(pipe: int, unsent: deque[memoryview]) -> None:
+def _send(pipe: Pipe, unsent: deque[memoryview]) -> None:
     """Writes as much as the pipe takes."""
     try:
         while unsent:
-            count = os.write(pipe, unsent[0])
+            count = pipe.write(unsent[0])
             if rest := unsent.popleft()[count:]:
                 unsent.appendleft(rest)
     except BlockingIOError:
         pass
-    except BrokenPipeError:
+    except ConnectionError:
         unsent.clear()  # The program has exited, and its standard error gives the reason.

@@ -26,6 +26,7 @@ from ._packing import CallForm, Invocation, Packer
 from ._program import Program
 from ._progress import Progress
 from ._scaling import Scaler
+from ._system import join
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -286,7 +287,7 @@ def _join(manager: threading.Thread, dispatcher: Dispatcher) -> None:
     if manager is threading.current_thread():
         return
     try:
-        manager.join()
+        join(manager)
     except KeyboardInterrupt:
         dispatcher.terminate(_ended())
         raise
@@ -303,4 +304,5 @@ def _on_exit() -> None:
 
 # Unlike `atexit`, this hook runs while threads can still be started. The standard library's executors use it too.
 threading._register_atexit(_on_exit)  # type: ignore[attr-defined]
-os.register_at_fork(after_in_child=_running.clear)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_running.clear)

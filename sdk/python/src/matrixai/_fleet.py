@@ -10,7 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import IO, Any
 
-from . import _environment, _options, _parcel
+from . import _environment, _options, _parcel, _system
 from ._errors import LocalError, Refused, UsageError, of_exit_status
 from ._failures import PYTHON_VERSION
 from ._options import JobOptions
@@ -78,20 +78,21 @@ class Fleet:
     def close(self) -> None:
         """Ends all jobs, and waits for their final cost."""
         # The end of its input would do the same, but a forked process may keep that pipe open.
-        self._child.terminate()
+        _system.request_stop(self._child)
         with suppress(subprocess.TimeoutExpired, ValueError, KeyError):
             lines = self._child.communicate(timeout=_CLOSE_TIMEOUT_S)[0].splitlines() or [""]
             self.committed = Decimal(json.loads(lines[-1])["committed"])
 
     def _ask(self, request: object) -> Any:
         assert self._child.stdin is not None
-        with suppress(BrokenPipeError):
+        # The reply explains why the program has exited.
+        with suppress(OSError):
             print(json.dumps(request), file=self._child.stdin, flush=True)
         return self._reply()
 
     def _reply(self) -> Any:
         assert self._child.stdout is not None
-        line = self._child.stdout.readline()
+        line = _system.interruptible(self._child.stdout.readline)
         remarks = self._stderr.read().strip()
         try:
             reply = json.loads(line)
@@ -121,7 +122,6 @@ def started(program: Program, python: str, options: JobOptions) -> Iterator[Flee
         # A file cannot fill up as a pipe does while nobody reads it.
         written = stack.enter_context((temporary / "stderr").open("w"))
         stderr = stack.enter_context((temporary / "stderr").open(encoding="utf-8", errors="replace"))
-        stack.enter_context(suppress(BrokenPipeError))
         child = stack.enter_context(program.start(args, secrets=_options.secret_values(options), stderr=written.fileno()))
         fleet = Fleet(child, stderr, options.get("budget") is not None)
         stack.callback(fleet.close)

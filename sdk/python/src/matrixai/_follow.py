@@ -5,12 +5,11 @@ Everything happens in the caller's thread, so that output goes to the right note
 
 import codecs
 import json
-import os
 import selectors
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
-from typing import Literal
+from contextlib import ExitStack, closing, suppress
+from typing import IO, Literal, cast
 
 from . import _failures, _output
 from ._errors import MatrixAIError, Timeout
@@ -18,6 +17,7 @@ from ._job import Job
 from ._program import log
 from ._records import Status
 from ._remote import RECORD
+from ._system import Pipe
 
 # Each task of a job up to this size has a process that follows it. A larger job has one, which goes in index order.
 _FOLLOWERS_MAX = 16
@@ -37,18 +37,23 @@ def wait(job: Job, tasks: int, timeout_s: float | None, on_status: Callable[[Sta
     """
     deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
     with ExitStack() as children, selectors.DefaultSelector() as pipes:
+
+        def register(file: IO[str] | None, stream: Stream | None = None) -> Pipe:
+            assert file is not None
+            pipe = children.enter_context(closing(Pipe(file)))
+            pipes.register(pipe, selectors.EVENT_READ, stream)
+            return pipe
+
         watcher = children.enter_context(job._program.start(["--output=json", "job", "watch", job.id]))
-        assert watcher.stdout and watcher.stderr
-        pipes.register(watcher.stdout, selectors.EVENT_READ)
-        pipes.register(watcher.stderr, selectors.EVENT_READ)
+        watched = register(watcher.stdout)
+        register(watcher.stderr)
         for only in [[f"--task={task}"] for task in range(tasks)] if tasks <= _FOLLOWERS_MAX else [[]]:
             follower = children.enter_context(job._program.start(["logs", "--follow", job.id, *only]))
-            assert follower.stdout and follower.stderr
-            pipes.register(follower.stdout, selectors.EVENT_READ, Stream("stdout"))
-            pipes.register(follower.stderr, selectors.EVENT_READ, Stream("stderr"))
+            register(follower.stdout, Stream("stdout"))
+            register(follower.stderr, Stream("stderr"))
 
         next_poll = time.monotonic()
-        while watcher.stdout in pipes.get_map() and (now := time.monotonic()) < deadline:
+        while watched in pipes.get_map() and (now := time.monotonic()) < deadline:
             if now >= next_poll:
                 next_poll = now + _POLL_S
                 # A failed poll only delays the progress bar.
@@ -104,7 +109,7 @@ def _read(pipes: selectors.BaseSelector, timeout_s: float) -> bool:
     """Reads from the pipes that become ready in time, and returns whether there were any."""
     ready = pipes.select(timeout_s)
     for pipe, _ in ready:
-        data = os.read(pipe.fd, _READ_BYTES_MAX)
+        data = cast("Pipe", pipe.fileobj).read(_READ_BYTES_MAX)
         if not data:
             pipes.unregister(pipe.fileobj)
         if pipe.data is not None:

@@ -1,5 +1,6 @@
 """A handle to a submitted job. The job runs in the cluster and continues after this process exits."""
 
+import functools
 import subprocess
 from collections.abc import Generator
 from contextlib import suppress
@@ -11,6 +12,7 @@ from ._errors import JobFailed, Refused, Timeout, of_exit_status
 from ._options import FilePath, local_path
 from ._program import Program
 from ._records import Status, Task, status_of, task_of
+from ._system import interruptible
 
 # Limit the line length, so that a task that never prints a newline cannot exhaust this computer's memory.
 _LINE_CHARACTERS_MAX = 1 << 20
@@ -79,7 +81,8 @@ class Job:
         stderr = subprocess.STDOUT if stream == "both" else subprocess.DEVNULL
         with self._program.start([*args, "--follow"], stderr=stderr) as child:
             assert child.stdout is not None
-            while line := child.stdout.readline(_LINE_CHARACTERS_MAX):
+            read_line = functools.partial(child.stdout.readline, _LINE_CHARACTERS_MAX)
+            while line := interruptible(read_line):
                 yield line.removesuffix("\n")
             exit_status = child.wait()
         if exit_status != 0:

@@ -130,7 +130,7 @@ def location(data: FilePath) -> str:
 def local_path(path: FilePath) -> str:
     """Makes a path absolute. Raises UsageError for a URL, which would become a directory such as `s3:`."""
     # `Path("s3://lab")` has only one slash.
-    if url := re.match(r"([A-Za-z][A-Za-z0-9+.-]+):/", os.fspath(path)):
+    if url := re.match(r"([A-Za-z][A-Za-z0-9+.-]+):[/\\]", os.fspath(path)):
         raise UsageError(f"a path on this computer is needed, but this is a URL ({url[1]}://…): name a local path, and transfer its files with another tool")
     return os.path.abspath(path)
 

@@ -6,6 +6,7 @@ part names by its number. Blobs are compared by their contents, so a value that 
 """
 
 import itertools
+import os
 import pickle
 import sys
 import threading
@@ -199,7 +200,8 @@ class Packer:
             for source in _modules.source_files(names):
                 if source.module not in self._sent_modules:
                     self._sent_modules.add(source.module)
-                    self.modules.append(bytes(_parcel.place_of(source)) + b"\0" + source.path.read_bytes())
+                    place = os.fsencode(_parcel.place_of(source).as_posix())
+                    self.modules.append(place + b"\0" + source.path.read_bytes())
                     classes += _parcel.classes_of(source)
             self._names |= names
         named = {(kind.__module__, kind.__qualname__): kind for kind in classes}

@@ -18,7 +18,7 @@ from typing import Any
 
 import cloudpickle
 
-from . import _modules, _remote, _sources
+from . import _modules, _remote, _sources, _system
 from ._errors import UsageError
 from ._options import JobOptions
 from ._remote_setup import FALLBACK_MODULES, MODULES, PACKAGES, identity, is_package_directory
@@ -51,6 +51,8 @@ class RecordingPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.references = references
 
     def reducer_override(self, value: Any) -> Any:
+        if portable := _system.reduce_for_linux(value):
+            return portable
         reduced = super().reducer_override(value)
         if isinstance(value, type):
             self.references.classes.append(value)

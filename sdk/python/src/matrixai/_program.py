@@ -1,5 +1,6 @@
 """Runs the `matrixai` program as a child process, without a shell. No other module starts processes."""
 
+import io
 import json
 import logging
 import os
@@ -13,6 +14,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
+from . import _system
 from ._errors import LocalError, Timeout, UsageError, of_exit_status
 
 log = logging.getLogger("matrixai")
@@ -33,12 +35,12 @@ def find(named: str | os.PathLike[str] | None) -> str:
 def _bundled() -> str | None:
     """Returns the path of the program that was installed from the same wheel as this package, if there is one.
 
-    The installer's list of files is used, because the `bin` directory of an inactive environment is not in PATH.
+    The installer's list of files is used, because the directory of the programs of an inactive environment is not in PATH.
     """
     site = Path(__file__).parents[1]
     for distribution in metadata.distributions(name="matrixai", path=[str(site)]):
         for file in distribution.files or []:
-            if file.parts[-2:] == ("bin", "matrixai") and (site / file).is_file():
+            if file.parts[-2:] == _system.BUNDLED_PROGRAM and (site / file).is_file():
                 return os.path.realpath(site / file)
     return None
 
@@ -62,17 +64,20 @@ class Program:
     ) -> Any:
         """Runs a subcommand and returns its JSON result. With `remarks`, its standard error is logged.
 
-        After a timeout or Ctrl-C, the program gets SIGTERM and `grace_s` seconds to clean up before it is killed.
+        After a timeout or Ctrl-C, the program is asked to stop, and is killed after `grace_s` seconds.
         `on_wait` is called ten times a second while the program runs, and excludes `stdin`.
         """
         with self.start(["--output=json", *args], secrets=secrets) as child:
             try:
-                stdout, stderr = _wait(child, timeout_s, on_wait) if on_wait else child.communicate(stdin, timeout_s)
+                if on_wait:
+                    stdout, stderr = _wait(child, timeout_s, on_wait)
+                else:
+                    stdout, stderr = _system.communicate(child, stdin, timeout_s)
             except subprocess.TimeoutExpired:
                 raise Timeout(f"`matrixai {' '.join(args[:2])}` did not finish within {timeout_s} s") from None
             finally:
                 if grace_s and child.poll() is None:
-                    child.terminate()
+                    _system.request_stop(child)
                     with suppress(subprocess.TimeoutExpired):
                         child.communicate(timeout=grace_s)
         value = _value(child.returncode, stdout, stderr)
@@ -96,18 +101,24 @@ class Program:
                 encoding="utf-8",
                 errors="replace",
                 # Only Python receives Ctrl-C, because it knows what must be finished or undone.
-                start_new_session=True,
+                **_system.DETACHED,
             )
         except ValueError as error:
             raise UsageError(f"an argument or a secret cannot be passed to a program: {error}") from None
         except OSError as error:
             raise LocalError(f"cannot start {self.path}: {error.strerror}") from error
         with child:
+            assert isinstance(child.stdin, io.TextIOWrapper)
             try:
+                # Windows would otherwise turn each line feed into CRLF.
+                child.stdin.reconfigure(newline="\n")
                 yield child
             finally:
                 child.kill()
                 child.wait()
+                # Unsent input fails with EPIPE, or with EINVAL on Windows.
+                with suppress(OSError):
+                    child.stdin.close()
 
 
 def _wait(child: "subprocess.Popen[str]", timeout_s: float | None, on_wait: Callable[[], None]) -> tuple[str, str]:

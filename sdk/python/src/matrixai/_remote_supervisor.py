@@ -27,6 +27,8 @@ else:
     import _remote_setup
     from _remote_frames import Frame, Kind
 
+assert sys.platform != "win32", "only Linux machines run this file"
+
 BLOBS = os.path.join(_remote_setup.HERE, _remote_frames.BLOBS)
 # A call that has waited this long for an interpreter is returned, because another machine may be free.
 _QUEUED_MAX_S = 0.5

@@ -5,13 +5,17 @@ The program embeds this file and runs it with `python3 -c SOURCE FILE NAME`, so 
 Each message is one line of JSON. The host first sends an array with a text that identifies the function, or an empty
 array if the file is a script. It then answers each group with an array of numbers. In place of either array, a string
 gives the reason for a failure.
+
+The connection is a Unix socket. Windows uses loopback TCP instead, as `proto/platform/src/local_socket.rs` describes.
 """
 
 from __future__ import annotations
 
 import ast
+import contextlib
 import functools
 import hashlib
+import hmac
 import importlib.util
 import inspect
 import json
@@ -29,10 +33,40 @@ from typing import Any
 _SAMPLED_PROMPT = "matrixai_prompt"
 _REWARD_MAX = 1000
 _REASON_CHARACTERS_MAX = 500
+_SECRET_TIMEOUT_S = 5.0
 
 # A forked process needs a loop of its own, so the key is the process's id.
 _loops: dict[int, Any] = {}
 _loops_lock = threading.Lock()
+
+
+class LoopbackListener:
+    """Accepts TCP connections from the processes that know `line`. Every user of this computer can reach the port."""
+
+    def __init__(self) -> None:
+        self.server, secret = socket.create_server(("127.0.0.1", 0)), os.urandom(16).hex()
+        self.line = f"{self.server.getsockname()[1]} {secret}\n".encode()
+        self._greeting = f"{secret}\n".encode()
+
+    def accept(self) -> socket.socket:
+        """Returns the next connection that begins with the secret."""
+        while True:
+            connection, received = self.server.accept()[0], b""
+            connection.settimeout(_SECRET_TIMEOUT_S)
+            with contextlib.suppress(OSError):
+                while len(received) < len(self._greeting) and (part := connection.recv(len(self._greeting) - len(received))):
+                    received += part
+            if hmac.compare_digest(received, self._greeting):
+                connection.settimeout(None)
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return connection
+            connection.close()
+
+    def connect(self) -> socket.socket:
+        """Returns a connection to this listener."""
+        connection = socket.create_connection(self.server.getsockname())
+        connection.sendall(self._greeting)
+        return connection
 
 
 def serve(function: Callable[..., Any], identity: str, connection: socket.socket) -> None:
@@ -190,20 +224,38 @@ def _load(path: str, name: str) -> tuple[Callable[..., Any], str] | None:
     return function, f"{selected} {hashlib.sha256(source).hexdigest()}"
 
 
-def _exit_on_hangup(connection: socket.socket) -> None:
-    """Ends the process when the program has gone, even if the function never returns."""
-    poller = select.poll()
-    poller.register(connection, select.POLLHUP)
-    poller.poll()
-    os._exit(0)
+if sys.platform == "win32":
+
+    def _connect() -> socket.socket:
+        """Waits for the program. Its job object ends this process if the program dies."""
+        listener = LoopbackListener()
+        with listener.server:
+            os.write(1, b"\n" + listener.line)
+            # The function's output must not go to that pipe, which nobody reads any more.
+            os.dup2(2, 1)
+            sys.stdout = sys.stderr
+            return listener.accept()
+
+else:
+
+    def _connect() -> socket.socket:
+        """Takes the connection from the standard input, which neither the function nor its children may read."""
+        connection = socket.socket(fileno=os.dup(0))
+        with open(os.devnull, "rb") as nothing:
+            os.dup2(nothing.fileno(), 0)
+        threading.Thread(target=_exit_on_hangup, args=[connection], daemon=True).start()
+        return connection
+
+    def _exit_on_hangup(connection: socket.socket) -> None:
+        """Ends the process when the program has gone, even if the function never returns."""
+        poller = select.poll()
+        poller.register(connection, select.POLLHUP)
+        poller.poll()
+        os._exit(0)
 
 
 def _main(path: str, name: str) -> None:
-    # The connection arrives as standard input, which neither the function nor its children may read.
-    connection = socket.socket(fileno=os.dup(0))
-    with open(os.devnull, "rb") as nothing:
-        os.dup2(nothing.fileno(), 0)
-    threading.Thread(target=_exit_on_hangup, args=[connection], daemon=True).start()
+    connection = _connect()
     try:
         loaded = _load(path, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 (the user's code may raise anything)

@@ -1,10 +1,11 @@
-"""The rewards of `Cluster.train`. Functions run in this process, and the program calls them through Unix sockets."""
+"""The rewards of `Cluster.train`. Functions run in this process, and the program calls them through local sockets."""
 
 import functools
 import hashlib
 import os
 import re
 import socket
+import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +22,38 @@ Reward: TypeAlias = FilePath | Callable[..., Any]
 
 # The path of a Unix socket may have only about 100 bytes.
 _NAME_CHARACTERS_MAX = 24
+
+if sys.platform == "win32":
+
+    class _Listener(_reward_host.LoopbackListener):
+        """Publishes its port and its secret in a file."""
+
+        def __init__(self, path: str) -> None:
+            super().__init__()
+            with open(path, "wb") as file:
+                file.write(self.line)
+
+else:
+
+    class _Listener:
+        """Listens on a Unix socket."""
+
+        def __init__(self, path: str) -> None:
+            self.server, self._path = socket.socket(socket.AF_UNIX), path
+            try:
+                self.server.bind(path)
+            except OSError as error:
+                self.server.close()
+                raise LocalError(f"cannot create the socket {path} ({error}): set TMPDIR to a shorter path") from error
+            self.server.listen()
+
+        def accept(self) -> socket.socket:
+            return self.server.accept()[0]
+
+        def connect(self) -> socket.socket:
+            connection = socket.socket(socket.AF_UNIX)
+            connection.connect(self._path)
+            return connection
 
 
 def listed(rewards: Reward | Sequence[Reward]) -> list[Any]:
@@ -64,28 +97,23 @@ def _served(function: Callable[..., Any]) -> Iterator[str]:
         with connection, suppress(OSError):
             _reward_host.serve(function, identity, connection)
 
-    def accept(listener: socket.socket) -> None:
+    def accept(listener: _Listener) -> None:
         while True:
-            connection, _ = listener.accept()
+            connection = listener.accept()
             if has_ended.is_set():
                 return connection.close()
             threading.Thread(target=answer, args=[connection], name=f"reward {name}", daemon=True).start()
 
-    with tempfile.TemporaryDirectory(prefix="reward-") as directory, socket.socket(socket.AF_UNIX) as listener:
+    with tempfile.TemporaryDirectory(prefix="reward-") as directory:
         path = os.path.join(directory, name or "function")
-        try:
-            listener.bind(path)
-        except OSError as error:
-            raise LocalError(f"cannot create the socket {path} ({error}): set TMPDIR to a shorter path") from error
-        listener.listen()
+        listener = _Listener(path)
         accepting = threading.Thread(target=accept, args=[listener], daemon=True)
         accepting.start()
         try:
             yield path
         finally:
             has_ended.set()
-            with socket.socket(socket.AF_UNIX) as wakeup:
-                wakeup.connect(path)
+            with listener.server, listener.connect():
                 accepting.join()
 
 

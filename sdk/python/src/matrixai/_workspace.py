@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypedDict, cast
 
-from . import _options
+from . import _options, _system
 from ._errors import JobFailed, MatrixAIError, Refused, Timeout, UsageError
 from ._exec import Connections, invalid_reply
 from ._job import Job
@@ -340,7 +340,7 @@ def _check_cancelled(cancel: threading.Event | None) -> None:
 def _word(text: RemotePath) -> bytes:
     """Encodes an argument or a path as UTF-8. Surrogate escapes stand for other bytes, as in `os.fsencode`."""
     try:
-        value = os.fspath(text)
+        value = _system.remote_path(text)
         word = value if isinstance(value, bytes) else value.encode(errors="surrogateescape")
     except (TypeError, UnicodeError) as error:
         raise UsageError(f"an argument, a variable or a path cannot be encoded: {error}") from None
