@@ -3,17 +3,19 @@
 //!
 //! The estimate is the ledger time last reported by a coordinator plus the time elapsed since.
 //! Network delay makes it late, never early, so a worker stops at a deadline slightly after the
-//! ledger does.
+//! ledger does. Both clocks advance while the machine sleeps, so after a resume the worker abandons
+//! the assignments whose deadlines have passed, and does not sign messages that have already expired.
 
+use matrixai_platform::power::continuous_time;
 use std::{
     sync::atomic::{AtomicI64, Ordering},
-    time::Instant,
+    time::Duration,
 };
 
 /// The clock shared by all tasks of the worker.
 #[derive(Debug)]
 pub(crate) struct Clock {
-    started: Instant,
+    started: Duration,
     /// Ledger time minus local time, in milliseconds.
     offset_ms: AtomicI64,
 }
@@ -21,12 +23,13 @@ pub(crate) struct Clock {
 impl Clock {
     /// Creates a clock that starts now and has no ledger time yet.
     pub(crate) fn start() -> Self {
-        Self { started: Instant::now(), offset_ms: AtomicI64::new(0) }
+        Self { started: continuous_time(), offset_ms: AtomicI64::new(0) }
     }
 
     /// Returns the monotonic milliseconds since the clock started.
     pub(crate) fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        let elapsed = continuous_time().saturating_sub(self.started);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Updates the worker's estimate of ledger time with a value that a coordinator reported.

@@ -9,7 +9,8 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which one coordinator's answer is awaited.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first and the longest interval at which a dispute is read while its verdict is awaited. A game
 /// can wait for a silent opponent for weeks.
 const FOLLOW_INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -52,6 +52,8 @@ pub(crate) async fn wait(
     worker @ (env, _, clock): Worker<'_>,
 ) {
     env.compute.set_paused(true);
+    // All tasks of the session have been cancelled, so only moves can compute from now on.
+    env.compute.budget().lift_halt();
     tokio::select! {
         biased;
         () = availability::wait_for_status(status, WorkerStatus::may_run) => {}

@@ -16,19 +16,23 @@
 //!
 //! Inference is the exception, because it runs in many short pieces and waits for input between
 //! them. Its pieces share a token bucket that holds the credit of [`BURST`].
+//!
+//! On Windows, a thread's CPU time advances in steps of 15.6 ms, so a short piece would be charged either
+//! nothing or far too much. Within one step, the throttle therefore charges the wall time for which the
+//! thread has not slept.
 
 use crate::cancel::Cancel;
 use crate::identity::{IdentityError, write_atomically};
-use rustix::time::{ClockId, clock_gettime};
+use matrixai_platform::cpu;
 use std::{
     fs,
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, LazyLock, Mutex, PoisonError,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// The longest single sleep, which is also the maximum credit that can accumulate.
@@ -107,6 +111,8 @@ fn parse(text: &str) -> Result<f64, LimitError> {
 pub(crate) trait Timing {
     /// Returns the CPU time of the calling thread.
     fn cpu(&self) -> Duration;
+    /// Returns the step in which that time advances, or zero if it is exact.
+    fn cpu_resolution(&self) -> Duration;
     /// Returns the monotonic wall time.
     fn wall(&self) -> Duration;
     fn sleep(&self, time: Duration);
@@ -118,21 +124,21 @@ pub(crate) struct SystemTiming;
 
 impl Timing for SystemTiming {
     fn cpu(&self) -> Duration {
-        clock(ClockId::ThreadCPUTime)
+        cpu::thread_time()
+    }
+
+    fn cpu_resolution(&self) -> Duration {
+        cpu::THREAD_TIME_RESOLUTION
     }
 
     fn wall(&self) -> Duration {
-        clock(ClockId::Monotonic)
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        ORIGIN.elapsed()
     }
 
     fn sleep(&self, time: Duration) {
         std::thread::sleep(time);
     }
-}
-
-fn clock(id: ClockId) -> Duration {
-    let time = clock_gettime(id);
-    Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
 /// The owner's CPU limit for this worker, and the number of threads that currently share it.
@@ -146,6 +152,9 @@ pub(crate) struct Budget {
     /// The CPU time that all work has been charged so far, in microseconds.
     charged_us: AtomicU64,
     bucket: Mutex<Option<TokenBucket>>,
+    /// The number of times that a halt has begun or ended, which is odd during a halt. A flag would not
+    /// stop a piece of work that sleeps through a short halt.
+    halts: AtomicU64,
 }
 
 /// The state of the accounts at the end of the last piece of work that allowed bursts.
@@ -177,6 +186,7 @@ impl Budget {
             busy: AtomicU32::new(0),
             charged_us: AtomicU64::new(0),
             bucket: Mutex::new(None),
+            halts: AtomicU64::new(0),
         }
     }
 
@@ -203,6 +213,17 @@ impl Budget {
         cached.cores
     }
 
+    /// Stops every piece of work at its next check-in, whether or not it has been cancelled. That includes
+    /// the pieces that begin before [`Self::lift_halt`] is called.
+    pub(crate) fn halt(&self) {
+        self.halts.fetch_or(1, Ordering::Relaxed);
+    }
+
+    /// Lets new pieces of work run again.
+    pub(crate) fn lift_halt(&self) {
+        self.halts.update(Ordering::Relaxed, Ordering::Relaxed, |count| count.next_multiple_of(2));
+    }
+
     /// Returns the number of threads that may compute concurrently.
     pub(crate) fn threads(&self) -> u32 {
         self.cores().ceil().max(1.0) as u32
@@ -219,8 +240,13 @@ pub(crate) struct Throttle<T: Timing = SystemTiming> {
     /// The CPU limit in cores for all work together.
     limit: f64,
     checked: Duration,
+    /// The thread's CPU time up to which it has been charged.
     cpu_seen: Duration,
     wall_seen: Duration,
+    /// The wall time since which the thread has neither slept nor been charged.
+    running_since: Duration,
+    /// The value of [`Budget::halts`] at the beginning.
+    halts: u64,
     /// The CPU seconds that may still be used. A negative value is debt.
     balance_s: f64,
     allows_bursts: bool,
@@ -233,6 +259,7 @@ impl<T: Timing> Throttle<T> {
         budget.busy.fetch_add(threads, Ordering::Relaxed);
         let (cpu, wall, limit) = (timing.cpu(), timing.wall(), budget.cores());
         Self {
+            halts: budget.halts.load(Ordering::Relaxed),
             timing,
             budget,
             threads,
@@ -240,6 +267,7 @@ impl<T: Timing> Throttle<T> {
             checked: wall,
             cpu_seen: cpu,
             wall_seen: wall,
+            running_since: wall,
             balance_s: 0.0,
             allows_bursts: false,
         }
@@ -280,11 +308,26 @@ impl<T: Timing> Throttle<T> {
     /// small to be worth a sleep. If `cancel` is set, returns immediately and leaves the debt
     /// unpaid.
     pub(crate) fn pay(&mut self, cancel: &Cancel) {
-        self.pay_down(cancel, SLEEP_MIN);
+        // A coarse clock is not worth reading more often than it advances.
+        if self.timing.wall().saturating_sub(self.wall_seen) >= self.timing.cpu_resolution() {
+            self.pay_down(cancel, SLEEP_MIN);
+        }
+    }
+
+    fn must_stop(&self, cancel: &Cancel) -> bool {
+        let halts = self.budget.halts.load(Ordering::Relaxed);
+        cancel.is_set() || halts != self.halts || halts % 2 == 1
+    }
+
+    /// Returns the thread's CPU time at the wall time `wall`, within one step of the CPU clock's reading.
+    fn estimated_cpu(&self, wall: Duration) -> Duration {
+        let (reading, step) = (self.timing.cpu(), self.timing.cpu_resolution());
+        let if_busy = self.cpu_seen + wall.saturating_sub(self.running_since);
+        if_busy.clamp(reading.saturating_sub(step), reading + step).max(self.cpu_seen)
     }
 
     fn pay_down(&mut self, cancel: &Cancel, minimum: Duration) {
-        while !cancel.is_set() {
+        while !self.must_stop(cancel) {
             let wall = self.timing.wall();
             if wall.saturating_sub(self.checked) >= LIMIT_CHECK {
                 self.checked = wall;
@@ -296,12 +339,12 @@ impl<T: Timing> Throttle<T> {
                         (limit, self.balance_s.max(-PERIOD.as_secs_f64()));
                 }
             }
-            let (cpu, share) = (self.timing.cpu(), self.share());
+            let (cpu, share) = (self.estimated_cpu(wall), self.share());
             let used = cpu.saturating_sub(self.cpu_seen).as_secs_f64();
             let used_us = (used * 1e6) as u64 * u64::from(self.threads);
             self.budget.charged_us.fetch_add(used_us, Ordering::Relaxed);
             let earned = wall.saturating_sub(self.wall_seen).as_secs_f64() * share;
-            (self.cpu_seen, self.wall_seen) = (cpu, wall);
+            (self.cpu_seen, self.wall_seen, self.running_since) = (cpu, wall, wall);
             let window = if self.allows_bursts { BURST } else { PERIOD };
             self.balance_s = (self.balance_s + earned - used).min(window.as_secs_f64() * share);
             let debt = Duration::from_secs_f64((-self.balance_s / share).max(0.0));
@@ -309,6 +352,7 @@ impl<T: Timing> Throttle<T> {
                 return;
             }
             self.timing.sleep(debt.min(PERIOD));
+            self.running_since = self.timing.wall();
         }
     }
 
@@ -323,6 +367,7 @@ impl<T: Timing> Throttle<T> {
         let used_by_others = Duration::from_micros(charged_us().wrapping_sub(before_us));
         let waited = self.timing.wall().saturating_sub(start);
         self.wall_seen += used_by_others.div_f64(self.limit).min(waited);
+        self.running_since += waited;
         result
     }
 
@@ -370,10 +415,10 @@ impl<'a> Pacer<'a> {
         (used * self.throttle.threads).as_micros() as u64
     }
 
-    /// Sleeps as the CPU limit requires. Returns `false` if the work has been cancelled.
+    /// Sleeps as the CPU limit requires. Returns `false` if the work has been cancelled or halted.
     pub(crate) fn proceed(&mut self) -> bool {
         self.throttle.pay(self.cancel);
-        !self.cancel.is_set()
+        !self.throttle.must_stop(self.cancel)
     }
 }
 

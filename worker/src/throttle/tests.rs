@@ -10,11 +10,16 @@ struct Fake {
     cpu: Cell<Duration>,
     wall: Cell<Duration>,
     longest_sleep: Cell<Duration>,
+    resolution: Duration,
 }
 
 impl Timing for &Fake {
     fn cpu(&self) -> Duration {
-        self.cpu.get()
+        let step_ns = self.resolution.as_nanos().max(1);
+        Duration::from_nanos_u128(self.cpu.get().as_nanos() / step_ns * step_ns)
+    }
+    fn cpu_resolution(&self) -> Duration {
+        self.resolution
     }
     fn wall(&self) -> Duration {
         self.wall.get()
@@ -156,6 +161,50 @@ fn a_unit_takes_as_long_as_on_a_slower_core_however_short_it_is() {
             );
         }
     }
+}
+
+#[test]
+fn the_coarse_cpu_clock_of_windows_distorts_no_unit() {
+    let data = tempfile::tempdir().unwrap();
+    let fake = Fake { resolution: Duration::from_micros(15_625), ..Fake::default() };
+    for limit in [1.0, 0.9, 0.5, 0.05] {
+        set_limit(data.path(), limit).unwrap();
+        for cpu_ms in [2, 2, 2, 5, 5, 13, 40, 2_000] {
+            let (start, mut throttle) = (fake.wall.get(), new_throttle(&fake, data.path()));
+            for _ in 0..cpu_ms {
+                fake.compute(ms(1));
+                throttle.pay(&Cancel::default());
+            }
+            throttle.end(&Cancel::default());
+            let share = ms(cpu_ms).div_duration_f64(fake.wall.get() - start);
+            assert!((share / limit - 1.0).abs() < 0.02, "{cpu_ms} ms at {limit}: {share}");
+        }
+    }
+    // A thread that waits instead of computing is charged for at most one step.
+    let mut throttle = new_throttle(&fake, data.path());
+    let before = throttle.cpu_seen;
+    for _ in 0..100 {
+        fake.idle(ms(20));
+        throttle.pay(&Cancel::default());
+    }
+    assert!(throttle.cpu_seen - before <= fake.resolution);
+}
+
+#[test]
+fn a_halt_stops_all_work_that_began_before_it_was_lifted() {
+    let data = tempfile::tempdir().unwrap();
+    let (budget, cancel) = (Arc::new(Budget::new(data.path(), 8)), Cancel::default());
+    let begin = || Throttle::begin(SystemTiming, Arc::clone(&budget), 1);
+    let proceeds = |throttle: &mut Throttle| Pacer::new(throttle, &cancel).proceed();
+    let mut before = begin();
+    budget.lift_halt();
+    assert!(proceeds(&mut before), "lifting no halt changes nothing");
+    budget.halt();
+    budget.halt();
+    let mut during = begin();
+    assert!(!proceeds(&mut during));
+    budget.lift_halt();
+    assert_eq!([&mut before, &mut during, &mut begin()].map(proceeds), [false, false, true]);
 }
 
 #[test]
