@@ -13,7 +13,6 @@ use rustls::{
 };
 use std::{
     fmt, fs, io,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
@@ -150,7 +149,7 @@ impl Certificates {
             });
         }
         let config =
-            ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
+            ServerConfig::builder_with_provider(provider()).with_protocol_versions(WEB_VERSIONS);
         let config = config.map_err(|error| content_error(&self.files.ca, error))?;
         Ok(config
             .with_no_client_auth()
@@ -205,6 +204,10 @@ impl ResolvesServerCert for NewestCertificate {
 }
 
 pub(crate) const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
+/// Web servers also accept TLS 1.2, because Windows 10 and the `curl.exe` that it ships have no
+/// TLS 1.3.
+pub(crate) const WEB_VERSIONS: &[&rustls::SupportedProtocolVersion] =
+    &[&rustls::version::TLS13, &rustls::version::TLS12];
 
 #[allow(
     deprecated,
@@ -260,11 +263,11 @@ fn read_private_key(path: &Path) -> Result<Vec<u8>, TlsError> {
     read_file(path)
 }
 
-/// Returns the mode of a file, or of the target of a symbolic link.
+/// Returns the mode of a file, or of the target of a symbolic link. It is 0 on Windows.
 pub(crate) fn permissions(path: &Path) -> Result<u32, TlsError> {
     let metadata =
         fs::metadata(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })?;
-    Ok(metadata.permissions().mode())
+    Ok(matrixai_platform::fs::permission_bits(&metadata).unwrap_or_default())
 }
 
 fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {

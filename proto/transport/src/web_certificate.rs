@@ -2,7 +2,7 @@
 //! it need not name a node key. Like the cluster's certificates, it is reloaded periodically.
 
 use crate::certificates::{
-    TlsError, VERSIONS, certificates, content_error, permissions, provider, read_file,
+    TlsError, WEB_VERSIONS, certificates, content_error, permissions, provider, read_file,
     refresh_periodically,
 };
 use rustls::{
@@ -56,10 +56,10 @@ impl WebCertificate {
     /// the ALPN protocols.
     ///
     /// # Errors
-    /// Fails if the cryptography library does not support TLS 1.3.
+    /// Fails if the cryptography library does not support TLS 1.2 and 1.3.
     pub fn server_config(self: Arc<Self>) -> Result<ServerConfig, TlsError> {
         let config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
+            .with_protocol_versions(WEB_VERSIONS)
             .map_err(|error| content_error(&self.certificate, error))?;
         Ok(config.with_no_client_auth().with_cert_resolver(self))
     }
