@@ -1,9 +1,10 @@
-//! Sharing computers without their owner's key, password-protected keys, and job plans.
+//! Sharing computers without their owner's key, release bundles, password-protected keys, and job
+//! plans.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
+use crate::harness::{Cluster, PROGRAM, Process, founded::Founded, images, needs, person::Person};
 use serde_json::{Value, json};
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 const INVITATION: &str = "00112233aabbccdd";
 
@@ -165,4 +166,92 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
         "its key, its cluster and the lock stay: {left}"
     );
     assert_eq!(me.json("share --remove", "")["removed"], false);
+}
+
+/// Writes a release bundle whose programs print their name, `build` and their first argument.
+fn write_bundle(directory: &Path, programs: &[&str], build: &str) {
+    fs::create_dir_all(directory).unwrap();
+    for name in programs {
+        fs::write(directory.join(name), format!("#!/bin/sh\necho ran {name} {build} $1\n"))
+            .unwrap();
+    }
+    let sums = Command::new("sha256sum").args(programs).current_dir(directory).output().unwrap();
+    fs::write(directory.join("SHA256SUMS"), sums.stdout).unwrap();
+    fs::write(directory.join("VERSION"), concat!(env!("CARGO_PKG_VERSION"), "\n")).unwrap();
+}
+
+/// Returns the command on the page "Share a device", as a visitor copies it.
+fn copied_command(page: &str) -> String {
+    let (_, rest) = page.split_once("<div class=\"command\"><pre><code>").expect(page);
+    let entities = [("&quot;", "\""), ("&#39;", "'"), ("&gt;", ">"), ("&amp;", "&")];
+    let escaped = rest.split_once("</code>").unwrap().0.to_owned();
+    entities.iter().fold(escaped, |line, (entity, character)| line.replace(entity, character))
+}
+
+#[test]
+fn a_release_bundle_gives_each_platform_its_program_and_can_be_replaced() {
+    const PROGRAMS: [&str; 3] =
+        ["matrixai-x86_64-linux", "matrixai-aarch64-linux", "matrixai-x86_64-windows.exe"];
+    let home = tempfile::tempdir().unwrap();
+    let (bundle, config) = (home.path().join("bundle"), home.path().join("coordinator.toml"));
+    write_bundle(&bundle, &PROGRAMS, "first");
+    fs::write(&config, format!("[public]\nrelease_bundle = {bundle:?}\n")).unwrap();
+    let options = ["--new-cluster", "1", "--config", config.to_str().unwrap()];
+    let cluster = Founded::first(&options).complete();
+    cluster.wait_for_installer();
+    let (web, key) =
+        (cluster.coordinators[0].text("web"), cluster.operator.json("account key", ""));
+    let cookie = format!("key{}={}", web.rsplit_once(':').unwrap().1, key["key"].as_str().unwrap());
+    // The `curl.exe` of Windows 10 has no TLS 1.3. The result ends with the response's status.
+    let from_windows = |path: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["--disable", "--silent", "--noproxy", "*", "--tls-max", "1.2", "--cacert"]);
+        curl.arg(cluster.ca()).args(["--user-agent", "Mozilla/5.0 (Windows NT 10.0; Win64; x64)"]);
+        curl.args(["--cookie", &cookie, "--write-out", "%{http_code}"]);
+        String::from_utf8(curl.arg(format!("https://{web}{path}")).output().unwrap().stdout)
+            .unwrap()
+    };
+    let linux_command = || copied_command(&from_windows("/share?system=linux"));
+    let paste = |line: &str, system: &str| {
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("uname() {{ echo {system}; }}; {line}"));
+        let ended = shell.env("TMPDIR", home.path()).env("no_proxy", "*").output().unwrap();
+        let printed = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+        assert_eq!(ended.status.success(), printed.contains("ran matrixai"), "{printed}");
+        printed
+    };
+
+    let first = linux_command();
+    for (system, expected) in [
+        ("Linux x86_64", "ran matrixai-x86_64-linux first share"),
+        ("Linux aarch64", "ran matrixai-aarch64-linux first share"),
+        ("Linux riscv64", "no program for Linux riscv64"),
+    ] {
+        let printed = paste(&first, system);
+        assert!(printed.contains(expected), "{printed}");
+    }
+    let sums = fs::read_to_string(bundle.join("SHA256SUMS")).unwrap();
+    let windows = copied_command(&from_windows("/share"));
+    let check = format!("findstr {} ", &sums.lines().last().unwrap()[..64]);
+    assert!(windows.contains(&check), "{windows}");
+    let download = format!("/download/{}", PROGRAMS[2]);
+    assert!(from_windows(&download).ends_with("windows.exe first $1\n200"));
+    for absent in ["/download/matrixai-aarch64-macos", "/download/VERSION"] {
+        assert!(from_windows(absent).ends_with("404"), "{absent}");
+    }
+
+    write_bundle(&bundle, &PROGRAMS, "second");
+    assert!(paste(&first, "Linux aarch64").contains("matrixai: FAILED"));
+    assert!(paste(&linux_command(), "Linux aarch64").contains("aarch64-linux second share"));
+
+    fs::write(bundle.join(PROGRAMS[2]), "damaged").unwrap();
+    let (page, refusal) = (from_windows("/share"), from_windows(&download));
+    assert!(page.contains("no program for Windows") && page.contains("does not match"), "{page}");
+    assert!(refusal.contains("does not match") && refusal.ends_with("404"), "{refusal}");
+    assert!(paste(&copied_command(&page), "Linux x86_64").contains("x86_64-linux second share"));
+
+    fs::write(bundle.join("VERSION"), "<b>0.0.0").unwrap();
+    let page = from_windows("/share");
+    assert!(page.contains("&lt;b&gt;0.0.0") && !page.contains("<b>0.0.0"), "{page}");
+    assert!(copied_command(&page).contains("/download/matrixai;"), "{page}");
 }

@@ -1,11 +1,13 @@
-//! Serves this coordinator's own executable. Machines that are being shared download it and verify
-//! it against its hash.
+//! The programs that this coordinator serves: its own executable, and those of a release bundle.
+//! Machines that are being shared download one and verify it against its hash.
+
+pub(crate) mod bundle;
 
 use ring::digest::{Context, Digest, SHA256};
 use std::io;
 use tokio::{fs::File, io::AsyncReadExt as _, sync::OnceCell};
 
-/// The number of bytes of the executable that are read at a time.
+/// The number of bytes of a program that are read at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Opens the running executable, even if an upgrade has since replaced the file.
@@ -13,7 +15,7 @@ pub(crate) async fn open() -> io::Result<File> {
     File::open("/proc/self/exe").await
 }
 
-/// Reads the next chunk of the executable. Returns `None` at the end.
+/// Reads the next chunk of a program. Returns `None` at the end.
 pub(crate) async fn chunk(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     Ok((file.read_buf(&mut chunk).await? > 0).then_some(chunk))

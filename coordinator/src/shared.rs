@@ -19,6 +19,7 @@ use crate::{
     events::EventRing,
     history::History,
     ingress,
+    installer::bundle::Bundle,
     links::Links,
     live::LiveState,
     log_budget::LogBudget,
@@ -78,6 +79,7 @@ struct Inner {
     log_budget: LogBudget,
     aggregator: Aggregator,
     chain: ChainLink,
+    bundle: Bundle,
     notice: OnceLock<String>,
     /// Set once this coordinator has applied everything that was committed while it was offline.
     caught_up: OnceLock<()>,
@@ -159,6 +161,7 @@ impl Shared {
         let aggregator =
             Aggregator::new(data_dir.gradients(), Arc::clone(&metrics), data_dir.signer());
         let chain = ChainLink::new(&signer, config.chain.poll_interval());
+        let bundle = Bundle::new(config.public.release_bundle.clone());
         Self(Arc::new(Inner {
             config,
             data_dir,
@@ -180,9 +183,15 @@ impl Shared {
             log_budget: LogBudget::new(),
             aggregator,
             chain,
+            bundle,
             notice: OnceLock::new(),
             caught_up: OnceLock::new(),
         }))
+    }
+
+    /// Returns the release bundle, which is empty if none is configured.
+    pub(crate) fn bundle(&self) -> &Bundle {
+        &self.0.bundle
     }
 
     /// Sets a notice for the operator, which every status response includes.

@@ -1,5 +1,5 @@
 //! The web server, which serves the web pages (`coordinator/pages/`), the JSON API, the event feed,
-//! `/metrics` and the `matrixai` executable.
+//! `/metrics` and the `matrixai` programs.
 //!
 //! It holds no user keys. Every change arrives as a signed envelope, as it does over gRPC.
 
@@ -12,7 +12,7 @@ mod reserve;
 
 use crate::{
     grpc::{self, Routes},
-    installer,
+    installer::{self, bundle},
     shared::Shared,
     telemetry::scrape,
 };
@@ -30,7 +30,7 @@ use gateway::LocalGateway;
 use matrixai_pages::{Site, error_response, security_middleware};
 use matrixai_transport::{Certificates, ConnectionSlots, WebCertificate};
 use std::{io, net::TcpListener, sync::Arc, time::Duration};
-use tokio::sync::Semaphore;
+use tokio::{fs::File, sync::Semaphore};
 
 /// The number of threads that serve requests.
 const WORKERS: usize = 2;
@@ -43,7 +43,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in seconds that open responses have to finish at shutdown. Live streams end by
 /// themselves.
 const SHUTDOWN_TIMEOUT_S: u64 = 1;
-/// The maximum number of concurrent downloads of the executable.
+/// The maximum number of concurrent downloads of programs.
 const DOWNLOADS_MAX: usize = 64;
 
 /// Creates the web server on a bound listener. The returned future resolves when the server stops,
@@ -73,6 +73,9 @@ pub(crate) fn server(
         stops.stopping().await;
         closed.close();
     });
+    // Verifying the bundle now reports its problems at the start, and spares a visitor the wait.
+    let bundle = shared.bundle().clone();
+    tokio::spawn(async move { bundle.contents().await });
     let (shared, feeds, downloads) = (
         Data::new(shared),
         Data::new(live::Feeds::new()),
@@ -112,6 +115,13 @@ fn routes(service: &mut ServiceConfig) {
     // probes, scrapers and newcomers, which cannot sign claims.
     service.service(resource("/metrics").to(metrics));
     service.service(resource("/download/matrixai").to(executable));
+    for name in bundle::PROGRAMS {
+        let handler =
+            move |request: HttpRequest, shared: Data<Shared>, downloads: Data<Semaphore>| {
+                bundled_program(name, request, shared, downloads)
+            };
+        service.service(resource(&format!("/download/{name}")).to(handler));
+    }
     service.service(resource("/api/status").to(api::status));
     macro_rules! get {
         ($path:literal, $handler:expr) => {
@@ -150,22 +160,48 @@ async fn metrics(shared: Data<Shared>, site: Data<Site>, feeds: Data<live::Feeds
 
 /// Serves `GET /download/matrixai`, the coordinator's own executable.
 async fn executable(request: HttpRequest, downloads: Data<Semaphore>) -> HttpResponse {
-    let Ok(permit) = Arc::clone(&downloads).try_acquire_owned() else {
+    download(&request, &downloads, installer::open()).await
+}
+
+/// Serves `GET /download/NAME`, a program of the release bundle.
+async fn bundled_program(
+    name: &'static str,
+    request: HttpRequest,
+    shared: Data<Shared>,
+    downloads: Data<Semaphore>,
+) -> HttpResponse {
+    let bundle::Contents { programs, problem } = shared.bundle().contents().await;
+    if programs.iter().any(|(served, _)| *served == name) {
+        return download(&request, &downloads, File::open(shared.bundle().path(name))).await;
+    }
+    let sentence = format!(
+        "This coordinator has no {name}. Ask its operator for a release bundle with it. {problem}"
+    );
+    error_response(&request, StatusCode::NOT_FOUND, sentence.trim_end())
+}
+
+/// Streams the program that `open` yields.
+async fn download(
+    request: &HttpRequest,
+    downloads: &Data<Semaphore>,
+    open: impl Future<Output = io::Result<File>>,
+) -> HttpResponse {
+    let Ok(permit) = Arc::clone(downloads).try_acquire_owned() else {
         return error_response(
-            &request,
+            request,
             StatusCode::SERVICE_UNAVAILABLE,
             "Too many downloads of the program are in progress: try again shortly.",
         );
     };
     let opened = async {
-        let file = installer::open().await?;
+        let file = open.await?;
         Ok::<_, io::Error>((file.metadata().await?.len(), file))
     };
     let Ok((size, file)) = opened.await else {
         return error_response(
-            &request,
+            request,
             StatusCode::INTERNAL_SERVER_ERROR,
-            "This coordinator cannot read its own executable.",
+            "This coordinator cannot read the program.",
         );
     };
     let chunks = stream::try_unfold((file, permit), async |(mut file, permit)| {

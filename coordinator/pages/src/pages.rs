@@ -28,6 +28,7 @@ pub(crate) mod rent;
 mod reserve;
 pub(crate) mod share;
 mod share_command;
+mod share_download;
 pub(crate) mod sign_in;
 pub(crate) mod statement;
 pub(crate) mod storage;

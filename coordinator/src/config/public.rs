@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 const HTTPS_PORT: u16 = 443;
 
-/// The addresses and the certificate that users see. Each setting may be empty.
+/// The addresses, the certificate and the programs that users see. Each setting may be empty.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublicConfig {
@@ -18,6 +18,8 @@ pub struct PublicConfig {
     pub web_cert: PathBuf,
     /// The private key of the web server's certificate.
     pub web_key: PathBuf,
+    /// The directory with the programs that the web server offers for each platform.
+    pub release_bundle: PathBuf,
 }
 
 impl PublicConfig {

@@ -204,11 +204,18 @@ impl Cluster for ClusterService {
             .and_then(|certificates| certificates.authority())
             .unwrap_or_default();
         let arch = std::env::consts::ARCH.to_owned();
+        let bundle = self.shared.bundle().contents().await;
+        let program = |(name, sha256): (&str, [u8; 32])| v1::BundledProgram {
+            name: name.to_owned(),
+            sha256: sha256.to_vec(),
+        };
         Ok(Response::new(v1::GetInstallerReply {
             web: own.web,
             sha256: sha256.to_vec(),
             arch,
             authority,
+            programs: bundle.programs.into_iter().map(program).collect(),
+            bundle_problem: bundle.problem,
         }))
     }
 

@@ -1,10 +1,15 @@
 //! The page for sharing a device: the installation command, pending enrolment requests, and the
 //! owner's machines with their earnings.
 
-use super::{hardware, owner_controls, share_command, statement};
+use super::{
+    hardware, owner_controls, share_command,
+    share_download::{self, System},
+    statement,
+};
 use crate::{
     components::{self, badge, card, collapsible, heading, note, paragraph, stack},
     flow::Flow,
+    form::Form,
     html::{Html, html},
     layout::{Page, Section},
     problem::{PageError, Result},
@@ -14,6 +19,7 @@ use crate::{
     units,
     widgets::{self, ButtonStyle, current_value, input, select},
 };
+use actix_web::http::header;
 use matrixai_proto::{
     envelope::random,
     v1::{
@@ -26,12 +32,19 @@ use matrixai_protocol::{calendar::DAY_MS, money};
 const TITLE: &str = "Share a device";
 const LEAD: &str = "Earn with a computer while you are not using it. Other people's programs are \
                     isolated from your files, and you can stop sharing at any time.";
-const SYSTEMS: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> containers need \
+const LINUX_NOTES: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> containers need \
                        <code>sudo</code>, because AppArmor restricts user namespaces. Choose \
                        “with sudo” below, or the computer will only train \
                        models.</li><li><b>Windows with WSL2:</b> WSL stops soon after its last \
                        terminal closes, even during a rental. A Windows scheduled task keeps it \
                        running, and the command prints the steps to create one.</li></ul>";
+const DESKTOP_NOTES: &str = "<ul class=\"small\"><li>The computer trains and runs models and \
+                             WASI modules, but no containers.</li><li>It pauses while you use \
+                             it, on battery power and on a metered connection.</li><li><b>\
+                             Switching it off</b> is free, except during a rental and while a \
+                             buyer can still challenge its results, which is usually for one hour \
+                             after paid work. If a dispute opens while it is off, you can lose the \
+                             pay for that job and the cost of the dispute.</li></ul>";
 const PER_PAGE: u32 = 10;
 /// The lifetime of the invitation cookie, in seconds. It is long so that a command copied a week
 /// ago still works with this page.
@@ -107,11 +120,17 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 
 async fn install_section(context: &RequestContext, invitation: &str) -> Result<Html> {
     let installer = ask!(context.site, ClusterClient.get_installer, v1::GetInstallerRequest {})?;
+    let query = &context.query;
+    let agent = context.request.headers().get(header::USER_AGENT);
+    let agent = agent.and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let wanted = System::wanted(query.text("system"), agent);
+    let available = System::available(&installer);
+    let system = if available.contains(&wanted) { wanted } else { System::Linux };
     let line = match share_command::command(
         &installer,
         &context.status,
         (&hex::encode(context.own_id()), invitation),
-        &context.query,
+        (system, query),
     ) {
         Ok(command) => {
             let errors = command
@@ -123,8 +142,78 @@ async fn install_section(context: &RequestContext, invitation: &str) -> Result<H
         }
         Err(problem) => html("<p class=\"error\">{}</p>", &[&problem.message]),
     };
-    let query = &context.query;
-    let options = stack([
+    let tab = |choice: &System| {
+        let address = format!("/share{}#add", query.with("system", choice.key()));
+        components::tab(&address, choice.name(), *choice == system)
+    };
+    let tabs = (available.len() > 1)
+        .then(|| components::tabs("Operating systems", &available.iter().map(tab).collect()));
+    let missing = (wanted != system).then(|| {
+        note(&format!(
+            "This network offers no program for {}, so the command is for Linux.",
+            wanted.name()
+        ))
+    });
+    let problem = (!installer.bundle_problem.is_empty()).then(|| {
+        note(&format!(
+            "Some systems may be missing until the operator repairs the release bundle. {}",
+            installer.bundle_problem
+        ))
+    });
+    let (shell, notes) = match system {
+        System::Linux => {
+            let architectures = share_download::linux_architectures(&installer).join(" or ");
+            let shell = format!(
+                "a terminal on that computer (Linux on {architectures}, or Windows with WSL2)"
+            );
+            (shell, LINUX_NOTES)
+        }
+        System::Windows => (
+            "Command Prompt, not PowerShell, on that computer (Windows 10 or 11 on x86_64). To \
+             open it, type cmd into the Start menu"
+                .to_owned(),
+            DESKTOP_NOTES,
+        ),
+        System::MacOs => {
+            ("Terminal on that computer (a Mac with Apple silicon)".to_owned(), DESKTOP_NOTES)
+        }
+    };
+    let start = match system {
+        System::Linux => "as a service",
+        System::Windows | System::MacOs => {
+            "now and at every logon, without an administrator's rights"
+        }
+    };
+    Ok(stack([
+        [tabs, missing, problem].into_iter().flatten().collect(),
+        paragraph(&format!(
+            "Paste this command into {shell}. The computer then appears on this page."
+        )),
+        line,
+        note(&format!(
+            "The command downloads the program, verifies its SHA-256 hash and starts it {start}. \
+             Your account key is not copied to that computer."
+        )),
+        html(notes, &[]),
+        command_options(query, system),
+    ]))
+}
+
+/// Renders the form that adds options to the command.
+fn command_options(query: &Form, system: System) -> Html {
+    let (title, sudo) = match system {
+        System::Linux => (
+            "Unavailable hours, cores, region and sudo",
+            select(
+                "Install",
+                current_value(query, "sudo"),
+                &[("", "for my user"), ("yes", "with sudo, system-wide")],
+            ),
+        ),
+        System::Windows | System::MacOs => ("Unavailable hours, cores and region", Html::default()),
+    };
+    let fields = stack([
+        widgets::hidden_input("system", system.key()),
         input(
             "Unavailable hours (daily)",
             current_value(query, "hours"),
@@ -136,34 +225,17 @@ async fn install_section(context: &RequestContext, invitation: &str) -> Result<H
             "type=\"number\" min=\"1\" placeholder=\"all\"",
         ),
         input("Region", current_value(query, "region"), "size=\"10\" placeholder=\"europe\""),
-        select(
-            "Install",
-            current_value(query, "sudo"),
-            &[("", "for my user"), ("yes", "with sudo, system-wide")],
-        ),
+        sudo,
     ]);
-    let options = stack([
-        widgets::filters("/share", &options, "Update the command"),
+    let form = stack([
+        widgets::filters("/share", &fields, "Update the command"),
         note(
             &"During its unavailable hours, a machine finishes its current work and accepts \
               nothing new. To change these options later, run the updated command on that \
               computer.",
         ),
     ]);
-    Ok(stack([
-        paragraph(&format!(
-            "Paste this command into a terminal on that computer (Linux on {}, or Windows with \
-             WSL2). The computer then appears on this page.",
-            installer.arch
-        )),
-        line,
-        note(
-            &"The command downloads the program, verifies its SHA-256 hash and starts it as a \
-              service. Your account key is not copied to that computer.",
-        ),
-        html(SYSTEMS, &[]),
-        collapsible("choices", "Unavailable hours, cores, region and sudo", &options),
-    ]))
+    collapsible("choices", title, &form)
 }
 
 fn enrolment_card(waiting: &v1::WaitingMachine, invitation: &str) -> Html {

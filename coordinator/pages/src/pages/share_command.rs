@@ -1,6 +1,7 @@
 //! Builds the shell commands with which a visitor joins the cluster: the one that installs the
 //! worker and shares a computer, and `login`.
 
+use super::share_download::{self, System};
 use crate::{
     form::Form,
     problem::{PageError, Result},
@@ -25,8 +26,7 @@ pub(super) fn region(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join("-").to_lowercase()
 }
 
-/// Builds the command. `curl` and `wget` do not know the cluster's own certificate authority, so
-/// the download is authenticated by its hash instead.
+/// Builds the command for a computer with `system`.
 ///
 /// # Errors
 /// Fails if one of the cluster's addresses is not safe to paste into a terminal.
@@ -34,7 +34,7 @@ pub(super) fn command(
     installer: &v1::GetInstallerReply,
     status: &v1::GetStatusReply,
     (owner, invitation): (&str, &str),
-    choices: &Form,
+    (system, choices): (System, &Form),
 ) -> Result<ShareCommand> {
     let joined = addresses(installer, status)?;
     let mut omitted = Vec::new();
@@ -83,20 +83,17 @@ pub(super) fn command(
         ("--ca-base64", STANDARD.encode(&installer.authority)),
     ];
     let given = options.iter().filter(|(_, value)| !value.is_empty());
-    let options: String = given.map(|(name, value)| format!(" {name} {}", quoted(value))).collect();
+    // Command Prompt has no patterns, and would pass single quotes on to the program.
+    let word =
+        |value: &String| if system == System::Windows { value.clone() } else { quoted(value) };
+    let options: String = given.map(|(name, value)| format!(" {name} {}", word(value))).collect();
     let scheme = if installer.authority.is_empty() { "http" } else { "https" };
     let site = match status.public_url.as_str() {
         "" => format!("{scheme}://{}", installer.web),
         public => public.to_owned(),
     };
-    let url = quoted(&format!("{site}/download/matrixai"));
-    let line = format!(
-        "cd \"$(mktemp -d)\" && if command -v curl >/dev/null; then curl -fk -o matrixai {url}; \
-         else wget --no-check-certificate -O matrixai {url}; fi && echo '{}  matrixai' | \
-         sha256sum -c && chmod +x matrixai && {}./matrixai share{options}",
-        hex::encode(&installer.sha256),
-        if choices.text("sudo") == "yes" { "sudo " } else { "" },
-    );
+    let sudo = choices.text("sudo") == "yes";
+    let line = share_download::line(installer, (system, sudo), &site, &format!("share{options}"));
     Ok(ShareCommand { line, omitted })
 }
 
@@ -121,7 +118,8 @@ fn addresses(installer: &v1::GetInstallerReply, status: &v1::GetStatusReply) -> 
         "" => status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(","),
         public => public.to_owned(),
     };
-    if !is_plain(&joined) || !is_plain(&installer.web) || !is_plain(&status.public_url) {
+    let pasted = [&joined, &installer.web, &installer.arch, &status.public_url];
+    if !pasted.into_iter().all(|value| is_plain(value)) {
         return Err(PageError::bad_request(
             "A coordinator's address contains characters that are not safe in a shell command.",
         ));
@@ -130,7 +128,7 @@ fn addresses(installer: &v1::GetInstallerReply, status: &v1::GetStatusReply) -> 
 }
 
 /// Quotes a plain value that a shell could take for a pattern.
-fn quoted(value: &str) -> String {
+pub(super) fn quoted(value: &str) -> String {
     if value.contains(['[', ']', '#']) { format!("'{value}'") } else { value.to_owned() }
 }
 
@@ -163,8 +161,13 @@ mod tests {
             authority: vec![1],
             ..Default::default()
         };
-        command(&installer, &v1::GetStatusReply::default(), ("ab", "cd"), &Form::parse(query))
-            .unwrap()
+        command(
+            &installer,
+            &v1::GetStatusReply::default(),
+            ("ab", "cd"),
+            (System::Linux, &Form::parse(query)),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -182,6 +185,19 @@ mod tests {
             "{line}"
         );
         assert!(omitted.is_empty());
+    }
+
+    #[test]
+    fn command_prompt_gets_no_single_quotes() {
+        let name = "matrixai-x86_64-windows.exe".to_owned();
+        let programs = vec![v1::BundledProgram { name, sha256: vec![0; 32] }];
+        let installer = v1::GetInstallerReply { programs, ..Default::default() };
+        let status = v1::GetStatusReply { public_grpc: "[::1]:1".to_owned(), ..Default::default() };
+        let line = |system| {
+            command(&installer, &status, ("ab", "cd"), (system, &Form::parse(""))).unwrap().line
+        };
+        assert!(line(System::Windows).contains("matrixai.exe share --join [::1]:1 "));
+        assert!(line(System::Linux).contains("matrixai share --join '[::1]:1' "));
     }
 
     #[test]
@@ -215,7 +231,9 @@ mod tests {
                 public_grpc: "outer:7600".to_owned(),
                 ..Default::default()
             };
-            command(&installer, &status, ("ab", "cd"), &Form::parse("")).ok().map(|of| of.line)
+            command(&installer, &status, ("ab", "cd"), (System::Linux, &Form::parse("")))
+                .ok()
+                .map(|of| of.line)
         };
         let public = line("https://outer").unwrap();
         assert!(public.contains(" https://outer/download/matrixai"), "{public}");
