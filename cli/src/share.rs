@@ -2,25 +2,33 @@
 //! secret of that account. It queries the cluster before changing anything and changes only what
 //! differs, so it is safe to run repeatedly.
 
-mod exposure;
-mod paths;
-mod runner;
+#[cfg(not(target_os = "linux"))]
+mod desktop;
+mod files;
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(any(test, not(target_os = "linux")))]
+mod log;
+mod processes;
 mod settings;
-mod startup;
+
+#[cfg(not(target_os = "linux"))]
+use desktop as host;
+#[cfg(target_os = "linux")]
+use linux as host;
 
 use crate::{
     args::ShareArgs,
     output::{self, Format},
     serve::config_error,
 };
+use files::{remove, write_if_changed};
+use host::{InstallPaths, Runner};
 use matrixai_client::{Error, ErrorKind, Result, ask, format::short_id, rpc::dialer};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use matrixai_worker::{Config, READY_FILE, StoredIdentity};
-use paths::{InstallPaths, remove, write_if_changed};
-use runner::Runner;
 use serde_json::{Value, json};
-use startup::Wsl;
 use std::{
     fs,
     path::Path,
@@ -33,6 +41,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Installs, updates or removes the shared worker. `ca` is the `--tls-ca` file.
 pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result<()> {
+    if args.supervise {
+        return host::supervise();
+    }
     // Without `--join`, the command repeats the previous installation, including its `--no-service`
     // choice.
     let no_service = args.no_service || args.join.is_empty() && InstallPaths::was_without_service();
@@ -71,13 +82,12 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
         fs::rename(&paths.data, &backup)
             .map_err(|error| Error::local("rename the previous machine's data directory", error))?;
     }
-    let program =
-        fs::read("/proc/self/exe").map_err(|error| Error::local("read this program", error))?;
-    let mut changed = write_if_changed(&paths.program, &program, 0o755)?;
+    let program = fs::read(matrixai_platform::process::own_program())
+        .map_err(|error| Error::local("read this program", error))?;
+    let mut changed = paths.install_program(&program)?;
     changed |= ca.map_or(Ok(false), |ca| write_if_changed(&paths.ca, ca.as_bytes(), 0o644))?;
     changed |=
         text.map_or(Ok(false), |text| write_if_changed(&paths.settings, text.as_bytes(), 0o600))?;
-    paths.link();
     paths.record_service_choice(no_service)?;
     let runner = Runner::of(&paths, args.no_service);
     changed |= runner.install(&paths)?;
@@ -210,13 +220,11 @@ fn report(
         _ => format!("This computer is machine {machine}, and it already belongs to your account."),
     }];
     let config = Config::load(Some(&paths.settings), &[]).map_err(|error| config_error(&error))?;
-    let (wsl, as_root) = (Wsl::detect(), rustix::process::geteuid().is_root());
-    let mut advice = exposure::sentences(&config, &ready, as_root);
-    advice.extend(startup::sentences(runner, args.no_service, paths::has_systemd(), wsl.as_ref()));
+    let advice = host::advice(paths, &config, &ready, runner, args.no_service);
     lines.extend(
         advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))),
     );
-    let (data, log) = (paths.data.display(), runner.log(paths));
+    let (data, log) = (host::argument(&paths.data), runner.log(paths));
     lines.push(format!("\n  settings  {}\n  log       {log}", paths.settings.display()));
     lines.push(format!(
         "  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"
@@ -224,7 +232,7 @@ fn report(
     let value = json!({
         "machine": machine, "enrolled": text("link").is_none(), "invitation": text("invitation"), "link": text("link"),
         "containers_missing": text("containers_missing"), "service": runner.name(), "program": paths.program,
-        "settings": paths.settings, "data": paths.data, "log": log, "wsl_task": wsl.as_ref().map(Wsl::scheduled_task),
+        "settings": paths.settings, "data": paths.data, "log": log, "wsl_task": host::wsl_task(),
     });
     output::show(format, &value, || lines.join("\n"));
     Ok(())
@@ -239,7 +247,7 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
         return Ok(());
     }
     let _lock = paths.lock()?;
-    runner::uninstall(paths)?;
+    host::uninstall(paths)?;
     let machine = StoredIdentity::read(&paths.data).map_err(local)?.machine.map(hex::encode);
     matrixai_worker::clear(&paths.data).map_err(local)?;
     paths.remove()?;

@@ -28,13 +28,16 @@ pub(crate) struct ShareArgs {
     /// Daily period, in local time, during which the worker accepts no new work, e.g. 08:00-18:00.
     #[arg(long = "pause-hours", visible_alias = "rest-hours", value_name = "FROM-TO")]
     pub(crate) rest_hours: Option<String>,
-    /// Do not install a systemd service. The worker then uses only your own directories and runs in
-    /// the background until the computer shuts down.
+    /// Do not install a systemd service, or a logon entry on Windows and macOS. The worker then
+    /// uses only your own directories and runs in the background until the computer shuts down.
     #[arg(long, env = "MATRIXAI_NO_SERVICE", value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) no_service: bool,
     /// Stop sharing, and uninstall everything except the machine's key.
     #[arg(long, conflicts_with_all = ["join", "owner_account", "invitation", "ca_base64", "region", "cpu_limit", "rest_hours"])]
     pub(crate) remove: bool,
+    /// Run the installed worker and restart it when it ends. The logon entry uses this option.
+    #[arg(long, hide = true, conflicts_with_all = ["join", "remove"])]
+    pub(crate) supervise: bool,
 }
 
 fn account_id(text: &str) -> Result<String, String> {

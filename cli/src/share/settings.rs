@@ -1,7 +1,7 @@
 //! The settings file of a shared computer's worker, which starts with restrictive defaults and
 //! preserves the owner's later edits.
 
-use super::paths::InstallPaths;
+use super::host::{DEFAULT_SETTINGS, InstallPaths};
 use crate::{args::ShareArgs, serve::config_error};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, text};
@@ -17,10 +17,6 @@ const NO_JOIN: &str = "this computer is not shared yet, so --join and --owner-ac
 const FILE_HEADER: &str = "# Settings of this computer's worker; `matrixai worker settings` \
                            explains all that there are. Run `matrixai share` again for them to \
                            hold:\n# it keeps the values that you write here, but no comments.\n\n";
-/// By default nothing runs outside a container, not even the owner's programs, because the owner's
-/// key may be stored in a browser.
-const RESTRICTIVE_DEFAULTS: &str =
-    "programs = 'none'\n[containers]\nwhose = 'renters'\ninternet = 'owner'\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Fills in missing arguments from the settings that an earlier run saved, and returns them with
@@ -91,7 +87,7 @@ pub(super) fn text(
 ) -> Result<Option<String>> {
     let file = &paths.settings;
     let earlier = saved(file)?;
-    let before = earlier.clone().map_or_else(|| parsed(RESTRICTIVE_DEFAULTS, file), Ok)?;
+    let before = earlier.clone().map_or_else(|| parsed(DEFAULT_SETTINGS, file), Ok)?;
     let path = |path: &Path| path.display().to_string();
     let ca = if has_ca { path(&paths.ca) } else { String::new() };
     let mut texts = vec![

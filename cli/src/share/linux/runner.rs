@@ -1,22 +1,27 @@
 //! Supervision of a shared computer's worker: a systemd system service, a systemd user service, or
 //! a detached process.
 
-use super::paths::{InstallPaths, NAME, has_systemd, remove, write_if_changed};
-use crate::output;
+use super::paths::{InstallPaths, has_systemd};
+use crate::{
+    output,
+    share::{
+        files::{NAME, remove, write_if_changed},
+        processes::{STOP_WAIT, STOPPING, background_command, wait_until},
+    },
+};
 use matrixai_client::{Error, ErrorKind, Result};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::{
-    env,
     fs::{self, OpenOptions},
     os::unix::{ffi::OsStrExt as _, fs::OpenOptionsExt as _},
     path::Path,
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// The Debian package's systemd unit file. The system service reuses it with different paths, so
 /// that both are hardened alike.
-const PACKAGED: &str = include_str!("../../../deploy/package/matrixai-worker.service");
+const PACKAGED: &str = include_str!("../../../../deploy/package/matrixai-worker.service");
 /// The unit keys that a user service takes from the package's. The others need root, or namespaces
 /// in which `newuidmap` does not work.
 const USER_SERVICE_KEYS: [&str; 7] =
@@ -26,15 +31,11 @@ const USER_SERVICE_KEYS: [&str; 7] =
 const LOG: &str = "worker.log";
 const PID: &str = "worker.pid";
 const LINGERS: &str = "lingers";
-/// The stop timeout, equal to the service's, and, below, the time that a user's systemd instance
-/// may take to start.
-const STOP_WAIT: Duration = Duration::from_secs(360);
+/// The time that a user's systemd instance may take to start.
 const MANAGER_WAIT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const STOPPING: &str = "Stopping the worker; running tasks get up to five minutes to end.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Runner {
+pub(in crate::share) enum Runner {
     System,
     /// A user service. With `lingers`, it also runs while the user is logged out.
     User {
@@ -46,7 +47,7 @@ pub(super) enum Runner {
 impl Runner {
     /// Chooses the best available kind of supervision. Lingering is enabled for the user if
     /// permitted, which also starts the user's systemd instance.
-    pub(super) fn of(paths: &InstallPaths, no_service: bool) -> Self {
+    pub(in crate::share) fn of(paths: &InstallPaths, no_service: bool) -> Self {
         if paths.system {
             return Self::System;
         }
@@ -69,7 +70,7 @@ impl Runner {
     }
 
     /// Returns the name of this way of running the worker, as used in JSON output.
-    pub(super) const fn name(self) -> &'static str {
+    pub(in crate::share) const fn name(self) -> &'static str {
         match self {
             Self::System => "system",
             Self::User { .. } => "user",
@@ -78,7 +79,7 @@ impl Runner {
     }
 
     /// Returns the command or the file path that shows the worker's log.
-    pub(super) fn log(self, paths: &InstallPaths) -> String {
+    pub(in crate::share) fn log(self, paths: &InstallPaths) -> String {
         match self {
             Self::System => format!("sudo journalctl -u {NAME}"),
             Self::User { .. } => format!("journalctl --user-unit {NAME}"),
@@ -87,7 +88,7 @@ impl Runner {
     }
 
     /// Enables the worker's systemd service at boot, and returns whether its unit file changed.
-    pub(super) fn install(self, paths: &InstallPaths) -> Result<bool> {
+    pub(in crate::share) fn install(self, paths: &InstallPaths) -> Result<bool> {
         if self == Self::Detached {
             return Ok(false);
         }
@@ -102,7 +103,7 @@ impl Runner {
         Ok(changed)
     }
 
-    pub(super) fn is_running(self, paths: &InstallPaths) -> bool {
+    pub(in crate::share) fn is_running(self, paths: &InstallPaths) -> bool {
         match self {
             Self::Detached => detached_pid(paths).is_some(),
             Self::System | Self::User { .. } => systemctl(paths, &["is-active", NAME]).is_ok(),
@@ -111,7 +112,7 @@ impl Runner {
 
     /// Restarts the worker. The `ready` file is removed first, so that only the new worker can have
     /// written it.
-    pub(super) fn restart(self, paths: &InstallPaths, ready: &Path) -> Result<()> {
+    pub(in crate::share) fn restart(self, paths: &InstallPaths, ready: &Path) -> Result<()> {
         stop(paths)?;
         remove(ready)?;
         if self == Self::Detached {
@@ -123,7 +124,7 @@ impl Runner {
 }
 
 /// Stops the worker however it was started, and removes its service.
-pub(super) fn uninstall(paths: &InstallPaths) -> Result<()> {
+pub(in crate::share) fn uninstall(paths: &InstallPaths) -> Result<()> {
     stop(paths)?;
     if paths.unit.exists() {
         // Failures are ignored: systemd may not be running, and a dangling link to a removed unit
@@ -181,15 +182,8 @@ fn detach(paths: &InstallPaths) -> Result<()> {
         .mode(0o600)
         .open(paths.state.join(LOG))
         .map_err(failed)?;
-    let mut command = Command::new(&paths.program);
+    let mut command = background_command(&paths.program);
     command.args(["worker", "--detached", "--config"]).arg(&paths.settings).current_dir("/");
-    // Variables meant for the CLI would override the worker's settings or expose a password that it
-    // does not need.
-    let is_cli_variable =
-        |name: &[u8]| name.strip_prefix(b"MATRIXAI_").is_some_and(|rest| !rest.starts_with(b"_"));
-    for (name, _) in env::vars_os().filter(|(name, _)| is_cli_variable(name.as_bytes())) {
-        command.env_remove(name);
-    }
     let worker =
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().map_err(failed)?;
     write_if_changed(&paths.state.join(PID), worker.id().to_string().as_bytes(), 0o644).map(drop)
@@ -256,17 +250,6 @@ fn stdout_of(command: &mut Command) -> Result<String> {
         return Err(Error::local(&action, String::from_utf8_lossy(&ended.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
-}
-
-fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
-    let started = Instant::now();
-    while !condition() {
-        if started.elapsed() >= timeout {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
 }
 
 #[cfg(test)]

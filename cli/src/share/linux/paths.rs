@@ -1,34 +1,29 @@
 //! The paths that `share` installs to. They are distinct from those of packages and tarballs, so
 //! such installations are left untouched.
 
+use crate::share::files::{NAME, NO_SERVICE, remove, set_marker, write_if_changed};
 use matrixai_client::{Error, Result};
-use matrixai_files::{Replacement, Survives};
 use std::{
     env,
-    fs::{self, DirBuilder, File, Permissions},
-    io::ErrorKind,
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink},
+    fs::{self, DirBuilder, File},
+    os::unix::fs::{DirBuilderExt as _, symlink},
     path::{Path, PathBuf},
 };
 
-/// The name of the installation directories and of the systemd service.
-pub(super) const NAME: &str = "matrixai-share";
 /// The path of the binary in the Debian package.
 const PACKAGED: &str = "/usr/bin/matrixai";
-/// The marker file, in the `state` directory, that records `--no-service`.
-const NO_SERVICE: &str = "no-service";
 
 #[derive(Debug)]
-pub(super) struct InstallPaths {
+pub(in crate::share) struct InstallPaths {
     /// Whether the worker is installed system-wide instead of for one user.
     pub(super) system: bool,
-    pub(super) program: PathBuf,
+    pub(in crate::share) program: PathBuf,
     /// The symlink to the binary in a standard `PATH` directory. It is not created if the name is
     /// taken.
     link: PathBuf,
-    pub(super) settings: PathBuf,
-    pub(super) ca: PathBuf,
-    pub(super) data: PathBuf,
+    pub(in crate::share) settings: PathBuf,
+    pub(in crate::share) ca: PathBuf,
+    pub(in crate::share) data: PathBuf,
     pub(super) unit: PathBuf,
     /// The directory for the log and PID of a worker that is not a service, and for markers of what
     /// to undo on removal.
@@ -43,7 +38,7 @@ pub(super) fn has_systemd() -> bool {
 impl InstallPaths {
     /// Chooses system paths for root under systemd, and user paths otherwise. Fails if that would
     /// put two workers on one computer.
-    pub(super) fn find(no_service: bool, removes: bool) -> Result<Self> {
+    pub(in crate::share) fn find(no_service: bool, removes: bool) -> Result<Self> {
         if no_service || !has_systemd() {
             return Self::of_user();
         }
@@ -70,13 +65,12 @@ impl InstallPaths {
     }
 
     /// Whether this user last ran `matrixai share` with `--no-service`.
-    pub(super) fn was_without_service() -> bool {
+    pub(in crate::share) fn was_without_service() -> bool {
         Self::of_user().is_ok_and(|user| user.state.join(NO_SERVICE).exists())
     }
 
-    pub(super) fn record_service_choice(&self, no_service: bool) -> Result<()> {
-        let marker = self.state.join(NO_SERVICE);
-        if no_service { write_if_changed(&marker, b"", 0o644).map(drop) } else { remove(&marker) }
+    pub(in crate::share) fn record_service_choice(&self, no_service: bool) -> Result<()> {
+        set_marker(&self.state.join(NO_SERVICE), no_service)
     }
 
     fn of_system() -> Self {
@@ -122,7 +116,7 @@ impl InstallPaths {
 
     /// Takes an exclusive lock that blocks other `share` processes until the returned file is
     /// dropped.
-    pub(super) fn lock(&self) -> Result<File> {
+    pub(in crate::share) fn lock(&self) -> Result<File> {
         let failed =
             |error| Error::local(&format!("use the directory {}", self.state.display()), error);
         let folder =
@@ -131,8 +125,15 @@ impl InstallPaths {
         Ok(folder)
     }
 
+    /// Installs the program, even over one that is running, and returns whether it has changed.
+    pub(in crate::share) fn install_program(&self, program: &[u8]) -> Result<bool> {
+        let changed = write_if_changed(&self.program, program, 0o755)?;
+        self.link();
+        Ok(changed)
+    }
+
     /// Creates the `PATH` symlink. A failure is ignored, because the binary works without it.
-    pub(super) fn link(&self) {
+    fn link(&self) {
         if !Path::new(PACKAGED).exists() {
             self.link
                 .parent()
@@ -143,7 +144,7 @@ impl InstallPaths {
     }
 
     /// Returns the command that the user types to run the installed binary.
-    pub(super) fn command(&self) -> String {
+    pub(in crate::share) fn command(&self) -> String {
         let is_in_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
             .any(|folder| Some(folder.as_path()) == self.link.parent());
         let program =
@@ -156,7 +157,7 @@ impl InstallPaths {
     }
 
     /// Removes the binary, its settings, and any directories that become empty.
-    pub(super) fn remove(&self) -> Result<()> {
+    pub(in crate::share) fn remove(&self) -> Result<()> {
         if self.is_linked() {
             remove(&self.link)?;
         }
@@ -171,32 +172,6 @@ impl InstallPaths {
     }
 }
 
-/// Atomically replaces a file's contents, which also works for a running executable. Returns
-/// whether the contents changed.
-pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<bool> {
-    if fs::read(file).is_ok_and(|current| current == bytes) {
-        return Ok(false);
-    }
-    let write = || {
-        file.parent().map_or(Ok(()), create_dirs)?;
-        let replacement = Replacement::through(file, file.with_extension("new"), mode)?;
-        // Override the umask, because containers run this binary under other user ids.
-        replacement.file().set_permissions(Permissions::from_mode(mode))?;
-        replacement.commit_bytes(bytes, Survives::PowerLoss)
-    };
-    write().map(|_| true).map_err(|error| Error::local(&format!("write {}", file.display()), error))
-}
-
-/// Removes a file if it exists.
-pub(super) fn remove(file: &Path) -> Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Error::local(&format!("remove {}", file.display()), error))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn create_dirs(folder: &Path) -> std::io::Result<()> {
+pub(in crate::share) fn create_dirs(folder: &Path) -> std::io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o755).create(folder)
 }

@@ -1,7 +1,8 @@
 //! The advice that `share` prints on when the worker runs, and how to have it start with the
 //! computer.
 
-use super::{paths::NAME, runner::Runner};
+use super::runner::Runner;
+use crate::share::files::NAME;
 use std::{env, fs, path::Path};
 
 const NO_SERVICE: &str = "The worker is not a service: it runs in the background until the \
