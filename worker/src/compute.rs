@@ -69,6 +69,10 @@ impl Compute {
         self.is_paused.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
     fn nice(&self) -> i32 {
         if self.is_paused() { PAUSED_NICE } else { 0 }
     }
@@ -155,7 +159,7 @@ impl ComputePermit {
 fn at_low_priority<T: Send>(increment: i32, work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let nice = scope.spawn(move || {
-            if let Err(error) = rustix::process::nice(increment) {
+            if let Err(error) = matrixai_platform::cpu::lower_thread_priority(increment) {
                 tracing::debug!(%error, "could not lower the thread's priority; computing at \
                     normal priority");
             }

@@ -1,6 +1,6 @@
 //! The features that a worker declares, which depend on what its cluster's rules accept.
 
-use crate::devices::Devices;
+use crate::{RUNS_PROGRAMS, devices::Devices};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     access::TEAMS_RULES_VERSION,
@@ -20,12 +20,18 @@ pub(crate) fn declared(
 ) -> v1::Features {
     v1::Features {
         models_on_gpu: devices.gpu().is_some(),
+        arch: architecture().to_owned(),
+        step_sync: true,
+        decoder_features: true,
+        streams: true,
+        inference: true,
+        verified_programs: true,
         disputes,
         training_options: disputes,
-        storage: disputes,
+        storage: disputes && RUNS_PROGRAMS,
         encryption: disputes,
         marked_answers: rules_version >= MARKED_ANSWERS_RULES_VERSION,
-        shares_inputs: disputes && shares_inputs,
+        shares_inputs: disputes && shares_inputs && RUNS_PROGRAMS,
         delegated_keys: rules_version >= TEAMS_RULES_VERSION,
         buyer_rewards: rules_version >= BUYER_REWARDS_RULES_VERSION,
         extended_models: rules_version >= EXTENDED_MODELS_RULES_VERSION,
@@ -34,5 +40,14 @@ pub(crate) fn declared(
             _ => 0,
         },
         ..containers
+    }
+}
+
+/// Returns the CPU architecture under the name that the ledger uses.
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
     }
 }

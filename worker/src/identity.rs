@@ -4,17 +4,15 @@
 //! cluster at first contact, so that a mistyped address cannot make the worker sign for another
 //! cluster.
 
-use crate::coordinators::saved_addresses;
+use crate::{coordinators::saved_addresses, run::programs::remove_tree};
 use matrixai_files::{Replacement, Survives, sync_parent};
+use matrixai_platform::fs::{permission_bits, set_mode};
 use matrixai_proto::envelope::{SignatureError, Signer};
 use matrixai_protocol::{Hash, ids::machine_id};
-
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File, OpenOptions, TryLockError},
     io::{self, ErrorKind, Write as _},
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -23,6 +21,7 @@ use std::{
 const FORMAT: u32 = 1;
 const FORMAT_FILE: &str = "format.json";
 const KEY_FILE: &str = "machine.key";
+/// This file stays empty, because nobody else can read a locked file on Windows.
 const LOCK_FILE: &str = "lock";
 /// Locking is retried, because a check for a running worker holds the lock briefly and must not
 /// prevent a start.
@@ -113,8 +112,7 @@ struct Format {
 /// Creates a directory, or restricts an existing one, so that only this user can access it. Other
 /// accounts' programs run on this machine.
 pub(crate) fn create_private_dir(path: &Path) -> Result<(), IdentityError> {
-    let created = fs::create_dir_all(path)
-        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)));
+    let created = fs::create_dir_all(path).and_then(|()| set_mode(path, 0o700));
     created.map_err(IdentityError::io("create directory", path))
 }
 
@@ -129,8 +127,7 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
     }
     let path = data.join(LOCK_FILE);
     match File::open(&path) {
-        Ok(lock) => is_locked(&lock, FlockOperation::NonBlockingLockShared)
-            .map_err(IdentityError::io("lock", &path)),
+        Ok(lock) => is_locked(lock.try_lock_shared()).map_err(IdentityError::io("lock", &path)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(IdentityError::io("open", &path)(error)),
     }
@@ -188,20 +185,19 @@ pub fn clear(data: &Path) -> Result<(), IdentityError> {
             continue;
         }
         let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let removed =
-            if is_dir { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
+        let removed = if is_dir { remove_tree(&path) } else { fs::remove_file(&path) };
         removed.map_err(IdentityError::io("remove", &path))?;
     }
     Ok(())
 }
 
-/// Tries to take a lock, which lasts until the file is closed. Returns `true` if another process
-/// holds it.
-fn is_locked(lock: &File, operation: FlockOperation) -> io::Result<bool> {
-    match flock(lock, operation) {
+/// Returns whether an attempt to take a lock has failed because another process holds it. A lock that
+/// was taken lasts until its file is closed.
+fn is_locked(attempt: Result<(), TryLockError>) -> io::Result<bool> {
+    match attempt {
         Ok(()) => Ok(false),
-        Err(rustix::io::Errno::WOULDBLOCK) => Ok(true),
-        Err(error) => Err(error.into()),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
@@ -222,9 +218,7 @@ impl DataDir {
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(IdentityError::io("open", &path))?;
         let mut tries = 1;
-        while is_locked(&lock, FlockOperation::NonBlockingLockExclusive)
-            .map_err(IdentityError::io("lock", &path))?
-        {
+        while is_locked(lock.try_lock()).map_err(IdentityError::io("lock", &path))? {
             if tries == LOCK_TRIES {
                 return Err(IdentityError::InUse(root.to_owned()));
             }
@@ -329,11 +323,8 @@ fn read_format(root: &Path) -> Result<Format, IdentityError> {
 /// Reads a key file, which must contain 64 hex digits and be accessible only to its owner.
 pub(crate) fn read_key(path: &Path) -> Result<Signer, IdentityError> {
     let text = fs::read_to_string(path).map_err(IdentityError::io("read the key file", path))?;
-    let mode = fs::metadata(path)
-        .map_err(IdentityError::io("read the metadata of", path))?
-        .permissions()
-        .mode();
-    if mode & GROUP_AND_OTHER_BITS != 0 {
+    let metadata = fs::metadata(path).map_err(IdentityError::io("read the metadata of", path))?;
+    if permission_bits(&metadata).is_some_and(|mode| mode & GROUP_AND_OTHER_BITS != 0) {
         return Err(IdentityError::Exposed(path.to_owned()));
     }
     let seed = parse_hash(text.trim()).ok_or_else(|| IdentityError::NotAKey(path.to_owned()))?;
@@ -366,6 +357,7 @@ pub(crate) fn parse_hash(text: &str) -> Option<Hash> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn the_key_is_made_once_and_only_for_its_owner() {

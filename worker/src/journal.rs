@@ -15,7 +15,7 @@ use matrixai_protocol::{
 };
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
+    fs::File,
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -132,7 +132,9 @@ impl Journal {
         let (commitments, traces, reports) =
             (tree("commitments.1")?, tree("traces.1")?, tree("reports.1")?);
         let path = dir.join(LOG_FILE);
-        let log = File::open(&path).map_err(IdentityError::io("open", &path))?;
+        // Windows syncs a file only through a handle with write access.
+        let log =
+            File::options().write(true).open(&path).map_err(IdentityError::io("open", &path))?;
         let (open, closed) = mpsc::channel(1);
         let keys = reports.iter().keys().map(|key| key.map(|key| key.to_vec()));
         let report_keys = Mutex::new(keys.collect::<Result<_, _>>().map_err(failed("open"))?);
@@ -315,7 +317,7 @@ fn quarantine(dir: &Path) -> Result<PathBuf, IdentityError> {
         }
         aside = dir.with_file_name(format!("{name}.damaged-{}-{n}", now_ms()));
     }
-    fs::rename(dir, &aside).map_err(IdentityError::io("quarantine", dir))?;
+    matrixai_platform::fs::rename(dir, &aside).map_err(IdentityError::io("quarantine", dir))?;
     Ok(aside)
 }
 
@@ -330,6 +332,7 @@ fn now_ms() -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::fs;
 
     fn report(key: &str, part: u32) -> Report {
         Report { key: key.to_owned(), part, payload: vec![part as u8; 3] }

@@ -48,12 +48,12 @@ pub(crate) use files::{ALL_CREATED, staged_path};
 pub(crate) use interaction::{HOLDER_SUBCOMMAND, run_holder};
 pub(crate) use matrixai_saves::files::{NOBODY, open_regular as open};
 pub(crate) use matrixai_tasks::{
-    outcomes::{EXITED, INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT, not_started},
+    outcomes::{EXITED, INCOMPLETE, SIGNALLED, TIMED_OUT, not_started},
     patterns::matches_pattern,
 };
 pub(crate) use selection::OUTPUT_FILES_MAX;
 pub(crate) use task::{
-    FINAL_OUTCOMES, HANDED_BACK, PREEMPTED, SPENT, UNABLE, WANTS_INPUT, initial_record, substitute,
+    HANDED_BACK, PREEMPTED, SPENT, UNABLE, WANTS_INPUT, initial_record, substitute,
 };
 pub(crate) use wire::LAUNCHER_SUBCOMMAND;
 

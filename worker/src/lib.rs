@@ -4,14 +4,18 @@
 //! machine key.
 //!
 //! `session` turns messages into events, `actors` queues them, the pure `agent` decides, and
-//! `shell` performs its actions. `run` computes through `compute` and `throttle`, and runs programs
-//! in `launcher` processes. `journal` and `artifacts` hold the data on disk. The worker contains no
+//! `shell` performs its actions. `run` computes through `compute` and `throttle`, and on Linux runs
+//! programs in `launcher` processes. `journal` and `artifacts` hold the data on disk. The worker contains no
 //! ledger or matching rules, handles no money, and never makes claims about its own speed.
+
+// The shared modules have parts that only native programs use. Linux still reports all unused code.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
 
 mod actors;
 pub mod agent;
 mod artifacts;
 mod availability;
+mod caller;
 mod cancel;
 pub mod checking;
 mod clock;
@@ -32,11 +36,12 @@ mod invitation;
 mod job_keys;
 mod journal;
 mod keyed_locks;
+#[cfg(target_os = "linux")]
 mod launcher;
 mod mailbox;
+#[cfg(target_os = "linux")]
 mod mesh;
 mod metrics;
-mod own_program;
 mod owner;
 mod paused;
 mod ready;
@@ -56,17 +61,17 @@ mod tests;
 mod text;
 mod throttle;
 
-pub use availability::{AvailabilityCommand, set_availability};
+pub use availability::{AvailabilityCommand, Exposure, StatusReport, set_availability};
+pub use caller::relay_route;
 pub use config::{Config, DEFAULTS};
 pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
-pub use mesh::relay_route;
 pub use ready::{READY_FILE, Ready};
-pub use run::prepare_shared_cgroup;
+pub use run::programs::{RUNS_PROGRAMS, prepare_shared_cgroup};
 pub use throttle::{LimitError, limit, set_limit};
 
 use artifacts::{Artifacts, Cache};
-use availability::{StatusMonitor, WorkerStatus};
+use availability::{StatusReporter, WorkerStatus};
 use cancel::Cancel;
 use clock::Clock;
 use compute::Compute;
@@ -84,7 +89,7 @@ use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
 use ready::{print_ready, write_ready_file};
 use run::{
-    ArrayEnv, ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, WorkArea,
+    ArrayEnv, Leases, ProgramHost, Recorder, RowCache, RunnerEnv, Runners, Tenants, WorkArea,
 };
 use sealer::Sealer;
 use self_test::tested_kernels;
@@ -134,6 +139,9 @@ pub enum Error {
     /// The trace exporter could not be set up.
     #[error(transparent)]
     Traces(#[from] matrixai_telemetry::ExportError),
+    /// The CPU has failed a known-answer test.
+    #[error(transparent)]
+    Arithmetic(#[from] matrixai_devices::WrongAnswers),
     /// The GPU that the setting `device` names does not exist.
     #[error(transparent)]
     Device(#[from] matrixai_devices::SelectionError),
@@ -158,17 +166,10 @@ pub enum Error {
 /// argument requests that, and returns `None` otherwise. The worker re-executes its own program for
 /// these roles, so an embedding program must call this first and exit with the result.
 pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
-    let ended = match std::env::args_os().nth(1)?.to_str()? {
-        launcher::LAUNCHER_SUBCOMMAND => launcher::run(),
-        launcher::ssh::SSH_SUBCOMMAND => launcher::ssh::run_server(),
-        launcher::ssh::SFTP_SUBCOMMAND => launcher::ssh::run_sftp_server(),
-        launcher::ssh::EXEC_SUBCOMMAND => launcher::ssh::run_exec_server(),
-        launcher::HOLDER_SUBCOMMAND => return Some(launcher::run_holder()),
-        matrixai_proto::referee::REFEREE_SUBCOMMAND => return Some(Ok(referee::serve())),
-        matrixai_container::HELPER_SUBCOMMAND => return Some(matrixai_container::run()),
-        _ => return None,
-    };
-    Some(ended.map(|()| ExitCode::SUCCESS))
+    match std::env::args_os().nth(1)?.to_str()? {
+        matrixai_proto::referee::REFEREE_SUBCOMMAND => Some(Ok(referee::serve())),
+        subcommand => run::programs::run_helper(subcommand),
+    }
 }
 
 /// Runs a worker in this process, with logs on standard error and the ready line on standard
@@ -234,6 +235,7 @@ async fn run_worker(
     ready: impl FnOnce(&Ready) -> io::Result<()>,
     stopped: &Cancel,
 ) -> Result<(), Error> {
+    let config = config.for_this_system();
     let mut data_dir = DataDir::open(&config.data)?;
     let data = data_dir.root().to_owned();
     let metrics_endpoint = metrics::MetricsEndpoint::start(&config.telemetry, &data).await?;
@@ -247,6 +249,7 @@ async fn run_worker(
         true => None,
         false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
+    self_test::check_arithmetic()?;
     let devices = Arc::new(Devices::open(&config)?);
     let (gpus, mut device_changes) = (Arc::clone(&devices.drilling), devices.monitor());
     let kernels = tested_kernels(&gpus, devices.gpu().is_some());
@@ -309,13 +312,12 @@ async fn run_worker(
         &task_gpus,
         &resources,
     )?;
-    let containers =
-        ContainerHost::open(&config, &data, &work_area, &task_gpus, &devices.visible).await;
-    let mut capabilities = containers.capabilities();
+    let programs =
+        ProgramHost::open(&config, &data, &work_area, &devices, (&coordinators, &sealer)).await;
+    let mut capabilities = programs.capabilities();
     let probed = capabilities.borrow().clone();
-    let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));
     let swarms = swarm::Swarms::new(config.artifacts.share, &coordinators, &sealer);
-    let arrays = Arc::new(ArrayEnv::new(containers, meshes, swarms, run::bucket_rules(&config)));
+    let arrays = Arc::new(ArrayEnv::new(programs, swarms));
     let owner_check = (config.programs == config::Programs::Owner)
         .then(|| owner::OwnerCheck::start(&coordinators, &sealer, &data));
     let env = Arc::new(RunnerEnv {
@@ -384,13 +386,6 @@ async fn run_worker(
             enrolment.mark_enrolled();
         }
     }
-    if config.programs == config::Programs::Renters && !launcher::nobody::is_available() {
-        tracing::warn!(
-            "renters' programs run with the permissions of this worker's user and can read the \
-             machine key and that user's files: start the worker as root, on a system with the \
-             user `nobody`, to run them as nobody"
-        );
-    }
     let host = match config.host.as_str() {
         _ if config.programs == config::Programs::None => String::new(),
         "" => hardware::address_towards(&address).await,
@@ -407,13 +402,16 @@ async fn run_worker(
     };
     let mut declaration =
         Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
-    let mut status = StatusMonitor::start(data, config.rest);
+    let mut status = availability::watch_status(data.clone(), config.rest)
+        .map_err(|error| Error::System("listen for the machine's sleep", error))?;
+    let reporting = (data, config.rest.keep_awake_s);
+    let paid_work =
+        StatusReporter::start(reporting, (&env, &clock), status.clone(), stopped.clone());
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(v1::Welcome::default());
-    let (tasks, meshes) = (env.work_area.running_tasks(), Arc::clone(&arrays.meshes));
     let streams = TaskStreams::new(
-        tasks,
-        (meshes, Arc::clone(&arrays.swarms)),
+        env.work_area.running_tasks(),
+        (Arc::clone(&arrays.programs), Arc::clone(&arrays.swarms)),
         &coordinators,
         (owner_check, env.keys.clone()),
     );
@@ -441,6 +439,7 @@ async fn run_worker(
             declared_capacity: None,
             drained: drained.clone(),
             offline_acked: offline_acked.clone(),
+            paid_work: Arc::clone(&paid_work),
         });
         let session = Session {
             coordinators: Arc::clone(&coordinators),
@@ -451,10 +450,10 @@ async fn run_worker(
             confirmer,
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
-            live_output: env.work_area.live_output(),
+            live_output: env.work_area.programs.live_output(),
             keys: env.keys.clone(),
             streams: Arc::clone(&streams),
-            containers: Arc::clone(&arrays.containers),
+            programs: Arc::clone(&arrays.programs),
             settings: config.session.clone(),
             welcomed: &welcomed,
         };
@@ -474,7 +473,7 @@ async fn run_worker(
                     env.reports_cpu_time.store(has_teams, Ordering::Relaxed);
                     declaration.set_features(takes_features.then(|| {
                         let (cluster, tasks) =
-                            ((rules_version, takes_disputes), arrays.containers.features());
+                            ((rules_version, takes_disputes), arrays.programs.features());
                         features::declared(cluster, config.artifacts.share, &devices, tasks)
                     }));
                     handle
@@ -494,22 +493,13 @@ async fn run_worker(
                     break;
                 }
             }
-            let grace_period = GracePeriod::for_status(*status.borrow());
+            let now = *status.borrow();
+            let grace_period = GracePeriod::begin(now, &handle.mailbox, &env).await;
             if !grace_period.is_zero() {
                 let draining_report =
                     declaration.for_status(WorkerStatus::Draining("the worker is shutting down"));
                 handle.mailbox.send(agent::Event::Declared { report: draining_report }).await;
-                grace_period
-                    .drain(
-                        &handle.mailbox,
-                        &env.leases,
-                        &drained,
-                        availability::wait_for_status(
-                            &mut status,
-                            WorkerStatus::is_immediate_pause,
-                        ),
-                    )
-                    .await;
+                grace_period.drain((&handle.mailbox, &env), &drained, &mut status).await;
             }
             if outlet.is_open() {
                 // Announce the departure, so that tasks are reassigned now and not after the

@@ -11,17 +11,18 @@ mod reachability;
 mod switch;
 
 pub(crate) use choice::{Announcement, ChosenNetwork};
-pub(crate) use links::Caller;
-pub use links::relay_route;
 
-use crate::{agent::Array, coordinators::Coordinators, sealer::Sealer};
+use crate::{
+    agent::Array,
+    caller::{Caller, CallerKey, LinkInbox},
+    coordinators::Coordinators,
+    sealer::Sealer,
+};
 use futures::future::{join_all, try_join_all};
 use links::{LinkSource, Peer, PeerStatus};
-use matrixai_streams::Link;
 use reachability::Responder;
 use std::{
     collections::BTreeMap,
-    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -37,11 +38,6 @@ use tokio::{
 const LINGER: Duration = Duration::from_secs(20);
 /// The number of failed attempts after which a machine counts as unreachable.
 const ATTEMPTS_MAX: u32 = 2;
-
-/// A job, the fencing token of this machine's lease, and the end of another machine's tasks.
-type CallerKey = ([u8; 20], u32, u32);
-/// The channel through which a mesh gets the links that one other machine opens.
-pub(crate) type LinkInbox = mpsc::Sender<io::Result<Link>>;
 
 /// The meshes of the gangs that run on this machine.
 #[derive(Debug)]

@@ -15,7 +15,6 @@ use earnings::Earnings;
 use matrixai_protocol::ids::machine_id;
 use matrixai_telemetry::{MetricsPage, MetricsServer, PemFiles, ServeError};
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, Weak},
 };
@@ -140,8 +139,7 @@ impl Sources {
 /// Collects the machine's load, memory and temperature metrics. This reads files and may block.
 fn machine_metrics(data: &Path) -> MetricsPage {
     let mut sheet = MetricsPage::for_process("worker", data);
-    let loads = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load = loads.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN);
+    let load = matrixai_platform::cpu::load_average().unwrap_or(f64::NAN);
     sheet.add("matrixai_worker_load", "One-minute load average of the whole machine", load);
     sheet.add(
         "matrixai_worker_cores",

@@ -6,6 +6,11 @@ mod replay;
 
 use matrixai_kernels::Unthrottled;
 use matrixai_model::WeightFile;
+use matrixai_platform::{
+    cpu::lower_thread_priority,
+    fs::path_from_bytes,
+    process::{limit_self, own_program},
+};
 use matrixai_proto::{
     referee::{FINDING_TEXT_BYTES_MAX, HOST_FAILURE_STATUS, Provenance, RefereeMessage},
     v1::{self, DisputeFinding, dispute_case::Claim},
@@ -13,12 +18,8 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, sha256};
 use matrixai_referee::{Computer, TextRules, judge};
 use prost::Message as _;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
-    ffi::OsStr,
     io::{self, Write as _},
-    os::unix::ffi::OsStrExt as _,
-    path::Path,
     process::ExitCode,
 };
 
@@ -44,16 +45,12 @@ pub(crate) fn serve() -> ExitCode {
 fn find() -> io::Result<DisputeFinding> {
     let dispute = v1::Dispute::decode(receive()?.as_slice())?;
     let case = dispute.case.unwrap_or_default();
-    rustix::process::nice(NICE)?;
-    // When memory runs out, the kernel must kill this process and not its coordinator. A sandbox may
-    // forbid the write.
-    std::fs::write("/proc/self/oom_score_adj", "1000").ok();
-    lower_limit(Resource::Core, 0)?;
+    lower_thread_priority(NICE)?;
     if let Some(Claim::Task(claim)) = &case.claim {
-        lower_limit(Resource::Data, TASK_BYTES_MAX)?;
+        limit_self(TASK_BYTES_MAX, None)?;
         return replay::judge(&case.job, claim, &mut artifact);
     }
-    lower_limit(Resource::Data, GAME_BYTES_MAX)?;
+    limit_self(GAME_BYTES_MAX, None)?;
     let mut rounds = Vec::new();
     for round in &dispute.rounds {
         let mut evidence = [None, None];
@@ -70,7 +67,7 @@ fn find() -> io::Result<DisputeFinding> {
         rounds.push(evidence);
     }
     let threads = crate::hardware::cores().min(THREADS_MAX) as usize;
-    let mut machine = Computer::new(threads, TextRules::Process(crate::own_program::PATH.into()));
+    let mut machine = Computer::new(threads, TextRules::Process(own_program()));
     judge(&case, &rounds, &mut machine, &mut Unthrottled).map_err(io::Error::other)
 }
 
@@ -82,7 +79,7 @@ fn artifact(provenance: Provenance, hash: &[u8]) -> io::Result<Option<WeightFile
     if path.is_empty() {
         return Ok(None);
     }
-    let file = WeightFile::map(Path::new(OsStr::from_bytes(&path)))?;
+    let file = WeightFile::map(&path_from_bytes(path)?)?;
     if sha256(&[file.bytes()]) == hash {
         Ok(Some(file))
     } else {
@@ -97,9 +94,4 @@ fn send(message: &RefereeMessage) -> io::Result<()> {
 fn receive() -> io::Result<Vec<u8>> {
     let line = io::stdin().lines().next().ok_or(io::ErrorKind::UnexpectedEof)??;
     hex::decode(line).map_err(io::Error::other)
-}
-
-fn lower_limit(resource: Resource, max: u64) -> io::Result<()> {
-    let max = Some(getrlimit(resource).current.map_or(max, |current| current.min(max)));
-    Ok(setrlimit(resource, Rlimit { current: max, maximum: max })?)
 }

@@ -4,8 +4,6 @@
 //! milliseconds.
 
 mod array;
-pub(crate) use array::buckets::rules as bucket_rules;
-pub use array::limits::prepare_shared_cgroup;
 mod blocks;
 mod checked_files;
 mod dispute;
@@ -25,11 +23,10 @@ mod train;
 
 pub(crate) use array::{
     access::{RunningTasks, TaskAccess, TaskKey},
-    container::ContainerHost,
     env::ArrayEnv,
     leases::Leases,
     listed_files::merge as merge_listings,
-    live_output::LiveOutput,
+    programs::{self, LiveOutput, ProgramHost},
     records::Recorder,
     work_area::WorkArea,
 };
@@ -83,7 +80,7 @@ impl Runners {
         mailbox: Mailbox,
         clock: Arc<Clock>,
     ) -> Self {
-        let (since_ms, after_crash) = (clock.now_ms(), env.work_area.take_crash_flag());
+        let (since_ms, after_crash) = (clock.now_ms(), env.work_area.programs.take_crash_flag());
         Self {
             env,
             arrays,
@@ -130,7 +127,7 @@ impl Runners {
             key: assignment.key.as_str().into(),
             cancel,
             worker_start,
-            as_nobody: self.env.work_area.as_nobody(),
+            as_nobody: self.env.work_area.programs.as_nobody(),
         };
         let arrays = Arc::clone(&self.arrays);
         let is_array = matches!(assignment.task, Task::Array(_));
@@ -253,7 +250,7 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
             if has_container
                 && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_)))
             {
-                arrays.containers.probe_again().await;
+                arrays.programs.probe_again().await;
             }
             result
         }

@@ -15,7 +15,7 @@ use crate::coordinators::{Backoff, Coordinator, Coordinators};
 use crate::enrolment::Enrolment;
 use crate::identity::IdentityError;
 use crate::mailbox::Mailbox;
-use crate::run::{ContainerHost, LiveOutput};
+use crate::run::{LiveOutput, ProgramHost};
 use crate::sealer::Sealer;
 use crate::shell::Outlet;
 use crate::streams::TaskStreams;
@@ -104,7 +104,7 @@ pub(crate) struct Session<'a> {
     pub(crate) streams: Arc<TaskStreams>,
     /// The machine's container support, which keeps containers from reaching the worker's public
     /// address as coordinators report it.
-    pub(crate) containers: Arc<ContainerHost>,
+    pub(crate) programs: Arc<ProgramHost>,
     pub(crate) settings: crate::config::Session,
     /// Notified of each welcome message, with whether the coordinator accepts this machine's
     /// features.
@@ -196,7 +196,7 @@ impl Session<'_> {
             .map_err(|_| SessionError::Stuck)?;
         let mut client = AgentClient::new(channel);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
-        let missing = self.containers.capabilities().borrow().missing.clone();
+        let missing = self.programs.capabilities().borrow().missing.clone();
         if let Some(missing) = missing {
             let text: String = missing.chars().take(CONTAINERS_MISSING_CHARS_MAX).collect();
             request
@@ -209,7 +209,7 @@ impl Session<'_> {
             .get(OBSERVED_ADDRESS)
             .and_then(|value| value.to_str().ok()?.parse().ok())
         {
-            self.containers.block_public_address(address);
+            self.programs.block_public_address(address);
         }
         let mut incoming = response.into_inner();
         let first =

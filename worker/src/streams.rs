@@ -11,24 +11,22 @@ mod revocation;
 use crate::job_keys::JobKeys;
 use crate::swarm::{Swarm, Swarms};
 use crate::{
+    caller::{LinkInbox, relay_route},
     coordinators::Coordinators,
-    mesh::{LinkInbox, Meshes, relay_route},
     owner::OwnerCheck,
-    run::{RunningTasks, TaskAccess, TaskKey},
+    run::{ProgramHost, RunningTasks, TaskAccess, TaskKey},
 };
 use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamHolder, StreamOffer, StreamRefusal};
-use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, ResumableStream, resumable};
+use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, resumable};
 use matrixai_transport::Dialer;
 use revocation::Revocations;
 use std::{
     collections::BTreeMap,
-    future::pending,
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_buf, split},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::{sleep, timeout},
 };
@@ -39,8 +37,6 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(300);
 const LINGER: Duration = Duration::from_secs(30);
 /// The maximum number of endpoints that wait for a client at the same time.
 const WAITING_ENDPOINTS_MAX: usize = 128;
-/// The size in bytes of the buffers between a stream and its server.
-const COPY_BYTES: usize = 64 << 10;
 
 /// A stream's task and its ID, which the client has chosen.
 type StreamKey = (TaskKey, Vec<u8>);
@@ -49,7 +45,7 @@ type StreamKey = (TaskKey, Vec<u8>);
 #[derive(Debug)]
 pub(crate) struct TaskStreams {
     tasks: RunningTasks,
-    meshes: Arc<Meshes>,
+    programs: Arc<ProgramHost>,
     swarms: Arc<Swarms>,
     dialer: Dialer,
     owner_check: Option<Arc<OwnerCheck>>,
@@ -72,14 +68,14 @@ enum LinkTarget {
 impl TaskStreams {
     pub(crate) fn new(
         tasks: RunningTasks,
-        (meshes, swarms): (Arc<Meshes>, Arc<Swarms>),
+        (programs, swarms): (Arc<ProgramHost>, Arc<Swarms>),
         coordinators: &Arc<Coordinators>,
         (owner_check, keys): (Option<Arc<OwnerCheck>>, JobKeys),
     ) -> Arc<Self> {
         let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
         Arc::new(Self {
             tasks,
-            meshes,
+            programs,
             swarms,
             dialer: coordinators.dialer().clone(),
             revocations: Revocations::start(coordinators),
@@ -111,7 +107,7 @@ impl TaskStreams {
                 LinkTarget::Peer(self.swarms.find(&key.0.0).ok_or(StreamRefusal::NotRunning)?)
             }
             Some(caller) => {
-                let inbox = self.meshes.inbox(&(key.0.0, caller.attempt, caller.end));
+                let inbox = self.programs.gang_inbox(&(key.0.0, caller.attempt, caller.end));
                 LinkTarget::Gang(inbox.ok_or(StreamRefusal::NotRunning)?)
             }
             None => self.target(&key, resumes)?,
@@ -123,7 +119,7 @@ impl TaskStreams {
         // A task that takes its streams itself serves a model, which renters may use too.
         let is_shell = offer.gang.is_none()
             && peer.is_empty()
-            && self.tasks.find(&key.0).is_none_or(|task| task.own_streams().is_none());
+            && self.tasks.find(&key.0).is_none_or(|task| !task.takes_streams());
         if let Some(check) = self.owner_check.as_ref().filter(|_| is_shell)
             && !check.admits(&offer).await
         {
@@ -188,7 +184,7 @@ impl TaskStreams {
         tracing::info!(job, task = index, "the owner of a job has connected to its task");
         let (stream, carrier) = resumable();
         let served = async {
-            if let Err(error) = connect_to_server(stream, task).await {
+            if let Err(error) = task.connect(stream).await {
                 tracing::debug!(job, task = index, %error, "a stream to a task has failed");
             }
             sleep(LINGER).await;
@@ -228,29 +224,5 @@ async fn carry(carrier: &Carrier, first: Link, mut links: mpsc::Receiver<Link>) 
             },
             newer = links.recv() => newer,
         };
-    }
-}
-
-/// Starts an SSH server for a stream, and copies bytes between them until the server exits.
-async fn connect_to_server(mut stream: ResumableStream, task: &TaskAccess) -> io::Result<()> {
-    if let Some(streams) = task.own_streams() {
-        streams.send(stream).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        return pending().await;
-    }
-    let mut host_key_seed = [0; 32];
-    stream.read_exact(&mut host_key_seed).await?;
-    let (from_server, mut to_server) = task.start_ssh_server(host_key_seed).await?.into_split();
-    let (from_client, mut to_client) = split(stream);
-    let mut from_client = BufReader::with_capacity(COPY_BYTES, from_client);
-    let mut from_server = BufReader::with_capacity(COPY_BYTES, from_server);
-    let upload = async {
-        // The server's last output must still be delivered if it has stopped reading.
-        copy_buf(&mut from_client, &mut to_server).await.ok();
-        to_server.shutdown().await.ok();
-        pending().await
-    };
-    tokio::select! {
-        downloaded = copy_buf(&mut from_server, &mut to_client) => downloaded.map(drop),
-        never = upload => never,
     }
 }

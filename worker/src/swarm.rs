@@ -11,8 +11,8 @@
 use crate::{
     agent::Array,
     artifacts::{Artifacts, blocking},
+    caller::Caller,
     coordinators::Coordinators,
-    mesh::Caller,
     sealer::Sealer,
 };
 use matrixai_encryption::Cipher;

@@ -5,7 +5,7 @@ use super::{circles::paths_by_file, members, metadata, root};
 use std::{collections::BTreeSet, fs};
 
 /// The files that may call `fs::rename`, grouped by their reason.
-const RENAMING: [&str; 29] = [
+const RENAMING: [&str; 31] = [
     // This file implements atomic replacement for all others.
     "proto/files/src/lib.rs",
     // The simulator substitutes its own disk for this file's trait.
@@ -23,19 +23,21 @@ const RENAMING: [&str; 29] = [
     "cli/src/open/generation.rs",
     "coordinator/src/recovery.rs",
     "kernels/src/gpu/mock/build.rs",
-    "worker/src/run/array/access.rs",
-    "worker/src/run/array/checkpoint/restoring.rs",
-    "worker/src/run/array/container/environment.rs",
-    "worker/src/run/array/task_dir.rs",
+    "worker/src/run/array/programs/ssh_access.rs",
+    "worker/src/run/array/programs/checkpoint/restoring.rs",
+    "worker/src/run/array/programs/container/environment.rs",
+    "worker/src/run/array/programs/task_dir.rs",
     // These files move entries that exist already.
     "cli/client/src/proof/paid_model.rs",
     "cli/src/share.rs",
+    "cli/src/share/desktop/paths.rs",
+    "proto/platform/src/autostart/windows.rs",
     "coordinator/src/history/location.rs",
     "worker/container/src/remove.rs",
     "worker/src/journal.rs",
     "worker/src/launcher/files.rs",
-    "worker/src/run/array/checkpoint/kept/inputs.rs",
-    "worker/src/run/array/outputs.rs",
+    "worker/src/run/array/programs/checkpoint/kept/inputs.rs",
+    "worker/src/run/array/programs/outputs.rs",
     "worker/src/run/language/steps/files.rs",
     "worker/src/run/tenants.rs",
     // An SFTP client asks for these renames.

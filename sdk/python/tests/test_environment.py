@@ -20,7 +20,7 @@ from matrixai import Cluster, UsageError
 from matrixai._environment import resolved
 
 # A worker runs this script in a container, which cannot reach loopback, so a test runs it directly.
-BUILDER = Path(__file__).resolve().parents[3] / "worker/src/run/array/container/environment.py"
+BUILDER = Path(__file__).resolve().parents[3] / "worker/src/run/array/programs/container/environment.py"
 
 
 @pytest.fixture

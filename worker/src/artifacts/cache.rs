@@ -114,6 +114,8 @@ impl Cache {
         if sha256(&[bytes.as_ref()]) != *hash {
             tracing::warn!(path = %path.display(), "a cached artifact is corrupt; downloading it \
                 again");
+            // Windows may refuse to remove a file while it is mapped.
+            drop(bytes);
             self.remove(name)?;
             return Ok(None);
         }
@@ -147,7 +149,7 @@ impl Cache {
     pub(super) fn adopt(&self, key: &CacheKey, size: u64) -> Result<(), IdentityError> {
         let path = self.path(&key.name);
         let moved = fs::create_dir_all(path.parent().unwrap_or(&path))
-            .and_then(|()| fs::rename(self.partial(key), &path));
+            .and_then(|()| matrixai_platform::fs::rename(&self.partial(key), &path));
         moved.map_err(IdentityError::io("write", &path))?;
         self.record_access(key.name, size);
         self.evict(Some(&key.name))
@@ -199,19 +201,28 @@ impl Cache {
     }
 
     /// Evicts the least recently used files until the cache fits its limit. `spared` stays even if
-    /// it alone exceeds the limit.
+    /// it alone exceeds the limit. So does a file that Windows refuses to remove because it is in use,
+    /// until a later eviction.
     fn evict(&self, spared: Option<&Hash>) -> Result<(), IdentityError> {
+        let mut spared = Vec::from_iter(spared.copied());
         loop {
             let victim = {
                 let index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
                 if index.bytes <= self.bytes_max {
                     return Ok(());
                 }
-                let others = index.files.iter().filter(|(hash, _)| Some(*hash) != spared);
+                let others = index.files.iter().filter(|(hash, _)| !spared.contains(hash));
                 others.min_by_key(|(_, entry)| entry.used).map(|(hash, _)| *hash)
             };
             let Some(victim) = victim else { return Ok(()) };
-            self.remove(&victim)?;
+            match self.remove(&victim) {
+                Err(IdentityError::Io { source, .. })
+                    if matrixai_platform::fs::is_in_use(&source) =>
+                {
+                    spared.push(victim)
+                }
+                removed => removed?,
+            }
         }
     }
 

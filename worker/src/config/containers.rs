@@ -1,7 +1,8 @@
 //! Container settings: which accounts may run containers, their network access, and their disk
 //! quotas.
 
-use super::{ConfigError, Programs, list_or_csv};
+use super::{Config, ConfigError, Programs, list_or_csv};
+use crate::RUNS_PROGRAMS;
 use matrixai_images::Network;
 use serde::{Deserialize, Deserializer, de::IntoDeserializer as _};
 use std::path::PathBuf;
@@ -48,6 +49,25 @@ pub struct Containers {
     pub cache_bytes_max: u64,
     /// The maximum number of processes and threads in one container.
     pub processes_max: u32,
+}
+
+impl Config {
+    /// Returns these settings without the permissions for native programs and containers, if this
+    /// operating system can run neither. The same file then works on every system.
+    pub(crate) fn for_this_system(mut self) -> Self {
+        if RUNS_PROGRAMS {
+            return self;
+        }
+        if self.programs.max(self.containers.whose.unwrap_or(Programs::None)) != Programs::None {
+            tracing::warn!(
+                "the settings `programs` and `containers.whose` have no effect, because native \
+                 programs and containers need a worker on Linux: this worker runs drilling, \
+                 training, inference and WASI programs"
+            );
+        }
+        (self.programs, self.containers.whose) = (Programs::None, None);
+        self
+    }
 }
 
 impl Containers {

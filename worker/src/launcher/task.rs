@@ -23,7 +23,7 @@ use matrixai_container::remove;
 use matrixai_proto::v1::{Bundle, TaskRecord, Variable};
 use matrixai_tasks::{
     Placeholders,
-    outcomes::{EXITED, INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT, not_started},
+    outcomes::{EXITED, SIGNALLED, TIMED_OUT, not_started},
 };
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -38,9 +38,6 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// The final outcomes of a task, ordered by their numbers in a chunk's hash.
-pub(crate) const FINAL_OUTCOMES: [&str; 5] =
-    [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
 /// An internal outcome: this machine cannot start programs, so the worker returns the lease.
 pub(crate) const UNABLE: &str = "unable";
 /// An internal outcome: the task was preempted or never started, and runs again later.

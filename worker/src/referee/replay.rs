@@ -1,6 +1,6 @@
 //! Decides a dispute about a WASI task by running the task.
 
-use crate::{launcher::TIMED_OUT, run::merge_listings};
+use crate::run::merge_listings;
 use matrixai_model::WeightFile;
 use matrixai_proto::{
     bounded, records,
@@ -9,6 +9,7 @@ use matrixai_proto::{
     v1::{self, DisputeFinding, TaskRecord},
 };
 use matrixai_protocol::{reruns::REPLAYED_FUEL_MAX, verification::AnswerCommitment};
+use matrixai_tasks::outcomes::TIMED_OUT;
 use matrixai_tasks::wasm::WasmJob;
 use std::io;
 

@@ -7,71 +7,47 @@
 //! A module imports only from its own layer and the layers below it, and no imports form a cycle.
 //!
 //! ```text
-//! lease       array  tasks  bundle  env  gang  reporter  lines  range  noop
-//!             inference  serving  program  wasm  rerun
+//! lease       array  env  reporter  lines  range  noop  inference  serving  wasm  rerun
 //!               |    Runs one lease from its bundle to its reports.
-//! containers  container  container/{planning, environment, probe}
-//!               |    Probes the runtime and builds a job's container, both by running launchers.
-//! launchers   launcher_pool  slot  task_dir  prepared  container/{instance, plan}
-//!               |    Controls one launcher process, on the host or in a container.
-//! job data    inputs  outputs  checkpoint  pack  sources  parts  texts  container/layers
-//!             buckets  volumes
-//!               |    Downloads and uploads on behalf of one assignment.
+//! job data    texts  listed_files  pack_part
+//!               |    Downloads on behalf of one assignment.
 //! (run/job)     |    `Job` and `RunnerEnv`, which all runners use, contain the layer below.
-//! machine     work_area  leases  pending  records  cores  gpu_pool  limits  live_output
-//!             access  container/{resources, public_addresses}
+//! machine     work_area  leases  pending  records  cores  gpu_pool  access
 //!               |    Shares the machine's resources among leases, and knows no `Job`.
-//! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_start
-//!             gpu_activity
+//! leaves      capabilities  outcome  stop  trial  task_start
 //! ```
 //!
+//! These modules run tasks inside the worker, on every operating system. Native programs and
+//! containers need Linux, and are in `programs`, which adds modules to each layer. Other systems get
+//! `no_programs.rs`, which has the same interface and runs nothing.
+//!
 //! State that outlives a lease belongs in `RunnerEnv` if it is in the machine layer, and in
-//! [`ArrayEnv`] otherwise. A feature that acts on running programs builds on the launcher layer.
+//! [`ArrayEnv`] otherwise.
 
 pub(super) mod access;
-pub(super) mod buckets;
-mod bundle;
-mod checkpoint;
-pub(super) mod container;
+mod capabilities;
 mod cores;
-mod dirs;
 pub(super) mod env;
-mod gang;
-mod gpu_activity;
 mod gpu_pool;
 mod inference;
-mod inputs;
-mod launcher_pool;
 pub(super) mod leases;
-pub(super) mod limits;
 mod lines;
 pub(super) mod listed_files;
-pub(super) mod live_output;
 mod noop;
 mod outcome;
-mod outputs;
-mod pack;
-mod parts;
+mod pack_part;
 mod pending;
-mod prepare_error;
-mod prepared;
-mod process;
-mod program;
+#[cfg_attr(not(target_os = "linux"), path = "array/no_programs.rs")]
+pub(crate) mod programs;
 mod range;
 pub(super) mod records;
 mod reporter;
 pub(super) mod rerun;
 mod serving;
-mod slot;
-mod sources;
-mod stdin;
 mod stop;
-mod task_dir;
 mod task_start;
-mod tasks;
 mod texts;
 mod trial;
-mod volumes;
 mod wasm;
 pub(super) mod work_area;
 
@@ -86,10 +62,8 @@ use crate::{
 use env::ArrayEnv;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::array::Work;
-use outputs::RECORDS_WAITING_MAX;
-use program::ProgramLease;
-use reporter::Reporter;
-use tasks::Remainder;
+use pending::Remainder;
+use reporter::{RECORDS_WAITING_MAX, Reporter};
 use tokio::sync::mpsc;
 
 pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), Failure> {
@@ -115,15 +89,7 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         }
         Work::Command(_) | Work::Bundle => {}
     }
-    let (lease, data) = ProgramLease::prepare(job, env, array).await?;
-    let ProgramLease { job, array, .. } = &lease;
-    let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
-    let known = parts::fetch(job, array).await;
-    let tasks = lease.dispatcher(env, data, &known, done);
-    let mut reporter = Reporter::new(job, array, chunks, lease.salt());
-    known.into_iter().for_each(|record| reporter.add_reported(record));
-    // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.
-    let (remainder, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
+    let (remainder, reported) = programs::run(job, env, array).await?;
     conclude(job, array, remainder, reported).await
 }
 

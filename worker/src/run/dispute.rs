@@ -10,6 +10,7 @@ use super::{
     players::CheckedPlayer,
 };
 use crate::{agent::Dispute, disputes};
+use matrixai_platform::process::own_program;
 use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
 use matrixai_referee::{Computer, Inputs, Interruption, Player, TextRules};
 use std::{sync::Arc, time::Duration};
@@ -83,8 +84,7 @@ async fn new_player(job: &Job, task: &Dispute, is_paused: bool) -> Result<Checke
     let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
     let mask = job.mask().clone();
     let build = job.env.compute.alongside_exclusive().run(&job.cancel, move |_| {
-        let mut machine =
-            Computer::new(threads, TextRules::Process(crate::own_program::PATH.into()));
+        let mut machine = Computer::new(threads, TextRules::Process(own_program()));
         machine.device = device;
         let mut player = Player::new(case, inputs, machine);
         player.mask = mask;

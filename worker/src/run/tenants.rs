@@ -3,14 +3,16 @@
 //! data is removed when the rental ends, and a training job's when it closes, even if that happened
 //! while this worker was offline.
 
-use super::language::ledger_job;
+use super::{
+    array::programs::{TenantImages, remove_tree},
+    language::ledger_job,
+};
 use crate::{
     agent::{Array, Task},
     artifacts::{Cache, blocking},
     coordinators::Coordinators,
     identity::{IdentityError, create_private_dir},
 };
-use matrixai_container::{Engine, LayerCache, remove};
 use matrixai_proto::v1::{ExplainMachineRequest, market_client::MarketClient};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -62,7 +64,7 @@ pub(super) struct Tenant {
     pub(super) dir: PathBuf,
     /// The retention stored on disk, and the time at which it was written.
     retention: Mutex<Option<(Retention, SystemTime)>>,
-    layers: Mutex<Option<Arc<LayerCache>>>,
+    pub(super) images: Arc<TenantImages>,
 }
 
 impl Tenants {
@@ -77,7 +79,7 @@ impl Tenants {
                 .and_then(|name| Id::try_from(hex::decode(name).ok()?).ok());
             let Some(id) = id else {
                 // This directory entry is left over from an interrupted removal of a tenant's data.
-                remove(&entry.path()).ok();
+                remove_tree(&entry.path()).ok();
                 continue;
             };
             let file = entry.path().join(RETENTION_FILE);
@@ -183,12 +185,10 @@ impl Tenants {
 
     /// Removes all data of a tenant, unless the tenant has become active again. This call blocks.
     fn evict(&self, id: Id, retention: Option<(Retention, SystemTime)>) -> io::Result<()> {
-        let (trash, records) = (
-            self.root.join("leaving"),
-            lock(&self.known).get(&id).map(|tenant| tenant.engine_records_dir()),
-        );
+        let trash = self.root.join("leaving");
+        let images = lock(&self.known).get(&id).map(|tenant| Arc::clone(&tenant.images));
         // If the engine does not respond, keep the image records so that the removal is retried.
-        records.map_or(Ok(()), |records| Engine::release(&records, 0))?;
+        images.map_or(Ok(()), |images| images.release())?;
         {
             let mut known = lock(&self.known);
             let has_left = |tenant: &&Arc<Tenant>| {
@@ -202,13 +202,14 @@ impl Tenants {
             }
             known.remove(&id);
         }
-        remove(&trash)
+        remove_tree(&trash)
     }
 }
 
 impl Tenant {
     fn new(id: Id, dir: PathBuf, retention: Option<(Retention, SystemTime)>) -> Arc<Self> {
-        Arc::new(Self { id, dir, retention: Mutex::new(retention), layers: Mutex::default() })
+        let images = Arc::new(TenantImages::new(&dir));
+        Arc::new(Self { id, dir, retention: Mutex::new(retention), images })
     }
 
     fn set_retention(&self, retention: Retention) {
@@ -225,22 +226,6 @@ impl Tenant {
         if let Err(error) = written {
             // The next worker removes a tenant directory that has no retention file.
             tracing::warn!(%error, "failed to save a tenant's retention file");
-        }
-    }
-
-    /// Returns the directory that records which of the tenant's images Docker or Podman holds.
-    pub(super) fn engine_records_dir(&self) -> PathBuf {
-        self.dir.join("engine")
-    }
-
-    /// Returns the cache of the layers uploaded with the tenant's jobs. The first call blocks.
-    pub(super) fn layers(&self, bytes_max: u64) -> io::Result<Arc<LayerCache>> {
-        let mut layers = lock(&self.layers);
-        match &*layers {
-            Some(cache) => Ok(Arc::clone(cache)),
-            None => Ok(Arc::clone(
-                layers.insert(Arc::new(LayerCache::open(&self.dir.join("layers"), bytes_max)?)),
-            )),
         }
     }
 }

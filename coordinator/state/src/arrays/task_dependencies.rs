@@ -3,7 +3,7 @@
 //!
 //! Whether a task succeeded is stored in its record, which the state machine does not read. The
 //! worker of the dependent task reads the record, and skips the task if its dependency failed
-//! (`worker/src/run/array/inputs.rs`).
+//! (`worker/src/run/array/programs/inputs.rs`).
 
 use super::{job_dependencies, lease, remaining};
 use crate::{

@@ -1,33 +1,18 @@
-//! Access to running tasks: which launcher runs each task, and the socket through which the worker
-//! reaches the SSH server that the launcher starts for a stream.
+//! Access to running tasks: the registry in which a stream finds the task that it is opened to.
 
-use super::dirs::OwnedDir;
-use crate::{
-    cancel::Cancel,
-    launcher::wire::{LaunchRequest, SshRequest},
-};
-use matrixai_proto::envelope::random;
+use super::programs::SshAccess;
+use crate::cancel::Cancel;
 use matrixai_streams::ResumableStream;
 use std::{
     collections::BTreeMap,
-    fs::{self, File, Permissions},
     future::pending,
     io,
-    os::{fd::AsRawFd as _, unix::fs::PermissionsExt as _},
-    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
-use tokio::{
-    net::{UnixListener, UnixStream},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::timeout,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// The maximum number of concurrent streams to one task.
-const STREAMS_MAX: usize = 64;
-/// The time within which a launcher must start a server.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STREAMS_MAX: usize = 64;
 
 /// A job's ID and a task's index.
 pub(crate) type TaskKey = ([u8; 20], u64);
@@ -47,7 +32,8 @@ impl RunningTasks {
         (self.list(key, StreamServer::Task(sender)), streams)
     }
 
-    fn list(&self, key: TaskKey, server: StreamServer) -> TaskListing {
+    /// Lists a task whose streams go to `server`.
+    pub(super) fn list(&self, key: TaskKey, server: StreamServer) -> TaskListing {
         let streams = Arc::new(Semaphore::new(STREAMS_MAX));
         let access = Arc::new(TaskAccess { key, server, streams, ended: Cancel::default() });
         self.all().insert(key, Arc::clone(&access));
@@ -71,10 +57,9 @@ pub(crate) struct TaskAccess {
 
 /// The party at the task's end of its streams.
 #[derive(Debug)]
-enum StreamServer {
-    /// An SSH server, which the launcher with this directory starts. The task may be able to modify
-    /// the directory.
-    Ssh(PathBuf, mpsc::Sender<SshRequest>),
+pub(super) enum StreamServer {
+    /// An SSH server, which the task's launcher starts.
+    Ssh(SshAccess),
     /// The task itself, which runs inside the worker.
     Task(mpsc::Sender<ResumableStream>),
 }
@@ -98,93 +83,24 @@ impl Drop for TaskListing {
 }
 
 impl TaskAccess {
-    /// Returns the channel for the task's streams, if the task takes them itself.
-    pub(crate) const fn own_streams(&self) -> Option<&mpsc::Sender<ResumableStream>> {
+    /// Whether the task takes its streams itself, so that they open no shell.
+    pub(crate) const fn takes_streams(&self) -> bool {
+        matches!(self.server, StreamServer::Task(_))
+    }
+
+    /// Connects a stream to the task's end. For an SSH server, this lasts until the server exits.
+    pub(crate) async fn connect(&self, stream: ResumableStream) -> io::Result<()> {
         match &self.server {
-            StreamServer::Task(streams) => Some(streams),
-            StreamServer::Ssh(..) => None,
+            StreamServer::Ssh(access) => access.serve(stream, self.key.1, &self.ended).await,
+            StreamServer::Task(streams) => {
+                streams.send(stream).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+                pending().await
+            }
         }
     }
 
     /// Reserves one of the task's streams, unless all are in use.
     pub(crate) fn reserve_stream(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.streams).try_acquire_owned().ok()
-    }
-
-    /// Has the launcher start an SSH server, and returns the connection to it. The connection's
-    /// peer runs inside the sandbox and is not trusted.
-    pub(crate) async fn start_ssh_server(&self, host_key_seed: [u8; 32]) -> io::Result<UnixStream> {
-        let StreamServer::Ssh(home, requests) = &self.server else {
-            return Err(io::ErrorKind::Unsupported.into());
-        };
-        let socket = format!(".ssh-{}", hex::encode(random::<12>().map_err(io::Error::other)?));
-        let (listener, _file) = listen(home, &socket)?;
-        let request = SshRequest { index: self.key.1, socket, host_key_seed: host_key_seed.into() };
-        let connected = async {
-            requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-            listener.accept().await
-        };
-        let connected = self.ended.guard(timeout(START_TIMEOUT, connected)).await;
-        Ok(connected.ok_or(io::ErrorKind::BrokenPipe)???.0)
-    }
-}
-
-/// A socket file, which is removed when this value is dropped.
-struct SocketFile(PathBuf);
-
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // The launcher's directory may be gone already.
-        fs::remove_file(&self.0).ok();
-    }
-}
-
-/// Listens on a socket in the launcher's directory. The worker must neither connect to a path there
-/// nor change its mode, because the task could replace it with a link to a file of the host. The
-/// socket is therefore prepared in the parent directory and then moved.
-fn listen(home: &Path, name: &str) -> io::Result<(UnixListener, SocketFile)> {
-    let parent = File::open(home.parent().unwrap_or(home))?;
-    // A socket's path has at most 107 bytes, which the data directory's path may exceed.
-    let staged = SocketFile(format!("/proc/self/fd/{}/{name}", parent.as_raw_fd()).into());
-    let listener = UnixListener::bind(&staged.0)?;
-    fs::set_permissions(&staged.0, Permissions::from_mode(0o666))?;
-    let file = SocketFile(home.join(name));
-    fs::rename(&staged.0, &file.0)?;
-    Ok((listener, file))
-}
-
-/// A launcher's side of the registry. It lists the launcher's current task, and receives the
-/// requests for servers.
-#[derive(Debug)]
-pub(super) struct AccessPoint {
-    tasks: RunningTasks,
-    home: PathBuf,
-    sender: mpsc::Sender<SshRequest>,
-    receiver: mpsc::Receiver<SshRequest>,
-    current: Option<TaskListing>,
-}
-
-impl AccessPoint {
-    pub(super) fn new(tasks: RunningTasks, home: &OwnedDir) -> Self {
-        let (sender, receiver) = mpsc::channel(STREAMS_MAX);
-        Self { tasks, home: home.0.clone(), sender, receiver, current: None }
-    }
-
-    /// Lists a task as running, unless the launcher's current task is listed already.
-    pub(super) fn open(&mut self, key: Option<TaskKey>) {
-        let Some(key) = key.filter(|_| self.current.is_none()) else { return };
-        let server = StreamServer::Ssh(self.home.clone(), self.sender.clone());
-        self.current = Some(self.tasks.list(key, server));
-    }
-
-    /// Removes the launcher's task from the registry, because it has ended.
-    pub(super) fn close(&mut self) {
-        self.current = None;
-    }
-
-    /// Waits for the next message to send to the launcher. This method is cancellation-safe.
-    pub(super) async fn next_request(&mut self) -> LaunchRequest {
-        let Some(request) = self.receiver.recv().await else { return pending().await };
-        LaunchRequest { ssh: Some(Box::new(request)), ..LaunchRequest::default() }
     }
 }

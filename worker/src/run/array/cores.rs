@@ -1,19 +1,11 @@
 //! Allocates CPU cores to tasks. Each task gets its own cores, from one NUMA node if that has
 //! enough free. A pinned task is restricted to them.
 
-use rustix::{
-    process::Pid,
-    thread::{CpuSet, sched_getaffinity, sched_setaffinity},
-};
 use std::{
     cmp::Reverse,
-    fs,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-/// The sysfs directory that lists NUMA nodes.
-const NODES: &str = "/sys/devices/system/node";
 
 /// The pool of cores that tasks may use.
 #[derive(Debug, Clone)]
@@ -35,12 +27,9 @@ pub(super) struct CoreAllocation {
 }
 
 impl CorePool {
-    /// Creates a pool of `all` cores. If that exceeds the machine's cores, they are oversubscribed.
-    pub(super) fn new(all: u32) -> Self {
-        Self::with_nodes(all, &nodes())
-    }
-
-    fn with_nodes(all: u32, nodes: &[Vec<u32>]) -> Self {
+    /// Creates a pool of `all` cores from those of the NUMA `nodes`, which are oversubscribed if they
+    /// are fewer.
+    pub(super) fn with_nodes(all: u32, nodes: &[Vec<u32>]) -> Self {
         let numbers = nodes
             .iter()
             .enumerate()
@@ -103,14 +92,9 @@ fn pick(free: &mut [Vec<u32>], wanted: usize) -> Vec<(usize, u32)> {
 }
 
 impl CoreAllocation {
-    /// Pins a launcher and its future children to these cores, or unpins it if `pinned` is false.
-    pub(super) fn pin(&self, launcher: Pid, pinned: bool) {
-        let numbers = self.numbers.iter().map(|(_, core)| *core);
-        let all = || sched_getaffinity(None);
-        let cores = if pinned { Ok(set_of(numbers)) } else { all() };
-        if let Err(error) = cores.and_then(|cores| sched_setaffinity(Some(launcher), &cores)) {
-            tracing::debug!(%error, "failed to set the CPU affinity of tasks");
-        }
+    /// Returns the numbers by which the operating system knows the allocated cores.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.numbers.iter().map(|(_, core)| *core)
     }
 }
 
@@ -129,41 +113,6 @@ fn lowest_last(cores: &mut [u32]) {
     cores.sort_unstable_by_key(|core| Reverse(*core));
 }
 
-fn set_of(cores: impl Iterator<Item = u32>) -> CpuSet {
-    let mut set = CpuSet::new();
-    cores
-        .map(|core| core as usize)
-        .filter(|core| *core < CpuSet::MAX_CPU)
-        .for_each(|core| set.set(core));
-    set
-}
-
-/// Returns the cores that this process may use, by NUMA node, or as a single node if the topology
-/// is unknown.
-fn nodes() -> Vec<Vec<u32>> {
-    let allowed = sched_getaffinity(None).unwrap_or_else(|_| set_of(0..1));
-    let allowed = |core: &u32| (*core as usize) < CpuSet::MAX_CPU && allowed.is_set(*core as usize);
-    let entries = fs::read_dir(NODES).into_iter().flatten().flatten();
-    let lists = entries.filter_map(|entry| fs::read_to_string(entry.path().join("cpulist")).ok());
-    let mut nodes: Vec<Vec<u32>> =
-        lists.map(|list| parse(&list).into_iter().filter(allowed).collect()).collect();
-    nodes.retain(|cores| !cores.is_empty());
-    nodes.sort_unstable();
-    if nodes.is_empty() {
-        nodes.push((0..CpuSet::MAX_CPU as u32).filter(allowed).collect());
-    }
-    nodes
-}
-
-/// Parses a CPU list such as `0-3,8`.
-fn parse(list: &str) -> Vec<u32> {
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        Some(first.parse::<u32>().ok()?..=last.parse::<u32>().ok()?)
-    };
-    list.trim().split(',').filter_map(range).flatten().collect()
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -171,7 +120,7 @@ mod tests {
     use futures::FutureExt as _;
 
     fn numbers(own: &CoreAllocation) -> Vec<u32> {
-        own.numbers.iter().map(|(_, core)| *core).collect()
+        own.numbers().collect()
     }
 
     #[tokio::test]
@@ -196,7 +145,5 @@ mod tests {
         let mut all = numbers(&cores.allocate(5).await);
         all.sort_unstable();
         assert_eq!(all, [0, 0, 0, 1, 1]);
-        assert!(nodes().iter().all(|cores| !cores.is_empty()));
-        assert_eq!(parse("0-3,8\n"), [0, 1, 2, 3, 8]);
     }
 }

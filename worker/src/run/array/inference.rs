@@ -3,11 +3,10 @@
 
 use super::{
     env::ArrayEnv,
-    outputs::{FinishedTask, RECORDS_WAITING_MAX},
     pending::PendingTasks,
-    reporter::Reporter,
+    reporter::{RECORDS_WAITING_MAX, Reporter},
     task_start::TaskStart,
-    texts::TaskParameters,
+    texts::TaskInput,
 };
 use crate::{
     agent::{Array, Event},
@@ -77,7 +76,7 @@ async fn answer_checked(
     job: &Job,
     session: ModelSession,
     lease: &Lease,
-    checked: &mpsc::Sender<FinishedTask>,
+    checked: &mpsc::Sender<v1::TaskRecord>,
 ) -> Result<(), Failure> {
     let (done, answers) = mpsc::channel(RECORDS_WAITING_MAX);
     let checking = pass_checked(Arc::clone(&session.files), lease, answers, checked);
@@ -88,8 +87,8 @@ async fn answer_checked(
 async fn pass_checked(
     files: Arc<CheckedFiles>,
     lease: &Lease,
-    mut answers: mpsc::Receiver<FinishedTask>,
-    checked: &mpsc::Sender<FinishedTask>,
+    mut answers: mpsc::Receiver<v1::TaskRecord>,
+    checked: &mpsc::Sender<v1::TaskRecord>,
 ) -> Result<(), Failure> {
     while let Some(first) = answers.recv().await {
         let mut waiting = vec![first];
@@ -102,7 +101,7 @@ async fn pass_checked(
         tokio::time::timeout(files.pause(CHECKING_SHARE), collect).await.ok();
         files.check().await?;
         for answer in waiting {
-            let index = answer.record.index;
+            let index = answer.index;
             checked.send(answer).await.ok();
             lock(&lease.unchecked).remove(&index);
         }
@@ -114,7 +113,7 @@ async fn answer_all(
     job: &Job,
     mut session: ModelSession,
     lease: &Lease,
-    done: mpsc::Sender<FinishedTask>,
+    done: mpsc::Sender<v1::TaskRecord>,
 ) -> Result<(), Failure> {
     let (machine, mut running) = (own_id(job), BTreeMap::new());
     let mut repeated = lock(&lease.unchecked).clone();
@@ -152,13 +151,13 @@ async fn answer_all(
                 .map_or(0, |request| (request.prompt.len() + completed.answer.tokens.len()) as u64);
             let seal = completed.opening.seal(&machine).into();
             let sealed = v1::SealedAnswer { answer: Some(completed.answer), seal }.encode_to_vec();
-            let request = TaskParameters::default().request(progress.id, 1);
-            let record = start.unwrap_or_else(TaskStart::now).into_record(&request, sealed);
+            let task = TaskInput::plain(progress.id);
+            let record = start.unwrap_or_else(TaskStart::now).into_record(&task, sealed);
             // The tasks of a batch overlap, so their durations would add up to far more than the work.
             let cpu_us = output.cpu_us / ended;
             let record = v1::TaskRecord { ran_us: cpu_us, cpu_us, tokens, ..record };
             // The receiver is gone only if the lease has ended.
-            done.send(record.into()).await.ok();
+            done.send(record).await.ok();
         }
     }
 }

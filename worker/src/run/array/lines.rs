@@ -45,8 +45,8 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
 
 fn write(parameters: &TaskParameters, index: u64) -> TaskRecord {
     let started = TaskStart::now();
-    let mut request = parameters.request(index, 1);
-    let mut line = request.line.take().unwrap_or_default().into_bytes();
+    let mut task = parameters.input(index);
+    let mut line = task.line.take().unwrap_or_default().into_bytes();
     line.push(b'\n');
-    started.into_record(&request, line)
+    started.into_record(&task, line)
 }

@@ -1,6 +1,6 @@
 //! Adds a listed application and its data sets to the bundle of a job in the virtual machine.
 
-use super::pack;
+use super::pack_part;
 use crate::{
     agent::Array,
     run::{failure::Failure, job::Job, listings::OpenListing},
@@ -40,7 +40,7 @@ impl ListedFiles {
         let mut packed = Vec::new();
         for OpenListing { manifest, reader, .. } in &self.listings {
             for part in manifest.files.iter().flat_map(|pack| &pack.parts) {
-                let bytes = reader.fetch(&pack::hash_of(part)?, part.bytes.into()).await?;
+                let bytes = reader.fetch(&pack_part::hash_of(part)?, part.bytes.into()).await?;
                 // A part of another size would shift one listing's bytes into another's files.
                 if bytes.len() != part.bytes as usize {
                     return Err(Failure::bad_data("a part of a listing has the wrong size"));

@@ -8,6 +8,16 @@ use std::{
     ops::Range,
 };
 
+/// The part of a lease that did not run, and the reason.
+#[derive(Debug)]
+pub(super) enum Remainder {
+    None,
+    /// The lease was stopped. The value is the index after the last task that started.
+    Stopped(u64),
+    /// The program does not work on this machine. The value describes the last failure.
+    Failed(String),
+}
+
 /// The tasks of a lease that have not been dispatched to a launcher.
 #[derive(Debug)]
 pub(super) struct PendingTasks {

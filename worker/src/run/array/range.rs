@@ -2,7 +2,9 @@
 //! the digest, which `matrixai drill digest` can recompute anywhere.
 
 use super::{
-    outputs::RECORDS_WAITING_MAX, pending::PendingTasks, reporter::Reporter, task_start::TaskStart,
+    pending::PendingTasks,
+    reporter::{RECORDS_WAITING_MAX, Reporter},
+    task_start::TaskStart,
     texts::TaskParameters,
 };
 use crate::{
@@ -23,14 +25,14 @@ pub(super) async fn run(job: &Job, array: &Array, workload: Workload) -> Result<
     let all = async move {
         let next = || pending.lock().unwrap_or_else(PoisonError::into_inner).take();
         while let Some(index) = next() {
-            let request = parameters.request(index, 1);
+            let task = parameters.input(index);
             let started = TaskStart::now();
-            let seed = range_seed(&array.job, request.visible_index());
+            let seed = range_seed(&array.job, task.visible_index());
             let digest = drill::compute(job, workload, seed, None).await?;
             let stdout = format!("{} {}\n", hex::encode(seed), hex::encode(digest)).into_bytes();
             // Ignore a failed send, because the receiver of task records is gone if the lease has
             // ended.
-            done.send(started.into_record(&request, stdout).into()).await.ok();
+            done.send(started.into_record(&task, stdout)).await.ok();
         }
         Ok(())
     };

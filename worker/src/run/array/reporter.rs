@@ -6,13 +6,10 @@
 //! with all of its finished tasks. The ledger keeps the latest partial report, and the chunk's next
 //! holder runs the remaining tasks.
 
-use super::{
-    outcome::{result, succeeded},
-    outputs::{self, FinishedTask, RECORDS_WAITING_MAX},
-};
+use super::outcome::{result, succeeded};
 use crate::{
     agent::{Array, Event, Report},
-    convert, launcher,
+    convert,
     run::{
         failure::Failure,
         job::{ALL_E6, Job},
@@ -25,8 +22,8 @@ use matrixai_protocol::{
     array::{TaskChunks, TaskResult, Work, chunk_hash, report_root},
     reruns::ReportedFuel,
 };
+use matrixai_tasks::outcomes::SIGNALLED;
 use prost::Message as _;
-use rustix::process::Signal;
 use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 use tokio::{
@@ -34,6 +31,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+/// The maximum number of records queued while a report is being stored.
+pub(super) const RECORDS_WAITING_MAX: usize = 4_096;
+/// The number of the signal with which the other tasks of a failed gang are terminated.
+const SIGTERM: i32 = 15;
 /// The total task run time in microseconds from which a report is saved in the journal, so that it
 /// survives a restart.
 const JOURNAL_THRESHOLD_US: u64 = 1_000_000;
@@ -129,14 +130,7 @@ impl<'a> Reporter<'a> {
 
     /// Reports periodically until no more tasks arrive, then reports the rest. Returns the first
     /// unreported chunk.
-    pub(super) async fn run(self, done: mpsc::Receiver<FinishedTask>) -> Result<u32, Failure> {
-        let (stored, records) = mpsc::channel(RECORDS_WAITING_MAX);
-        let ((), next) =
-            tokio::try_join!(outputs::store_all(self.job, done, stored), self.collect(records))?;
-        Ok(next)
-    }
-
-    async fn collect(
+    pub(super) async fn run(
         mut self,
         mut records: mpsc::Receiver<v1::TaskRecord>,
     ) -> Result<u32, Failure> {
@@ -200,8 +194,7 @@ impl<'a> Reporter<'a> {
         {
             // In a gang (an array job whose tasks all run at the same time), each chunk has one
             // task.
-            let (index, end, code) =
-                (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
+            let (index, end, code) = (self.chunks.start(chunk), SIGNALLED.to_owned(), SIGTERM);
             self.add(v1::TaskRecord { index, attempt: 1, end, code, ..v1::TaskRecord::default() });
         }
         self.report().await

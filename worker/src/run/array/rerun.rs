@@ -1,9 +1,8 @@
 //! Runs one task of a verified program again, and stores its record for a coordinator to compare.
 
-use super::{env::ArrayEnv, program::ProgramLease, wasm};
+use super::{env::ArrayEnv, programs, wasm};
 use crate::{
     agent::{Array, Rerun},
-    launcher::NOT_STARTED,
     run::{
         failure::Failure,
         job::{ALL_E6, Job},
@@ -36,20 +35,13 @@ async fn store_result(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(Hash,
     if array.spec.chunks().tasks_of(array.first, array.end - array.first) != 1 {
         return Err(Failure::bad_data("a rerun must have exactly one task"));
     }
-    let (done, mut finished) = mpsc::channel(1);
-    let job = &if array.program.work == Work::Wasm {
+    let mut record = if array.program.work == Work::Wasm {
+        let (done, mut finished) = mpsc::channel(1);
         wasm::run(job, array, done).await?;
-        job.clone()
+        finished.recv().await.ok_or(Failure::Stopped)?
     } else {
-        let (lease, data) = ProgramLease::prepare(job, env, array).await?;
-        lease.dispatcher(env, data, &[], done).run().await?;
-        lease.job
+        programs::rerun(job, env, array).await?
     };
-    let mut record = finished.recv().await.ok_or(Failure::Stopped)?.store(job).await?;
-    // A machine that lacks the program has no result with which to contradict another machine.
-    if record.end == NOT_STARTED && array.program.work != Work::Wasm {
-        return Err(Failure::internal("the program cannot be started here"));
-    }
     job.blind(&array.job, &mut record)?;
     let ran_us = record.ran_us;
     Ok((job.env.recorder.store((&job.artifacts, &job.cipher), array, vec![record]).await?, ran_us))

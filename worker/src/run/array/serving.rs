@@ -7,7 +7,7 @@
 
 use super::{
     env::ArrayEnv, pending::PendingTasks, reporter::Reporter, task_start::TaskStart,
-    texts::TaskParameters,
+    texts::TaskInput,
 };
 use crate::{
     agent::Array,
@@ -77,9 +77,9 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
     }
     // The task is reported even if it was stopped, because its owner replaces it with a new job.
     let (done, records) = mpsc::channel(1);
-    let record = started.into_record(&TaskParameters::default().request(task, 1), Vec::new());
+    let record = started.into_record(&TaskInput::plain(task), Vec::new());
     let tokens = meter.map_or(0, |meter| meter.reading());
-    done.send(v1::TaskRecord { tokens, ..record }.into()).await.ok();
+    done.send(v1::TaskRecord { tokens, ..record }).await.ok();
     drop(done);
     Reporter::new(job, array, array.spec.chunks(), &fetched.model.key).run(records).await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! Stops a lease's running tasks early, because the job has ended, the lease is preempted, or the
 //! worker is shutting down.
 
-use crate::{agent::ReturnChunks, launcher::wire::StopRequest};
+use crate::agent::ReturnChunks;
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
@@ -16,11 +16,11 @@ const UNTIL_REVOKED: Duration = Duration::from_secs(matrixai_protocol::array::GR
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PendingStop {
     /// The time at which tasks that are still running are killed.
-    deadline: Instant,
+    pub(super) deadline: Instant,
     /// Whether the stopped tasks' results are reported. Otherwise they run again later.
-    keep: bool,
+    pub(super) keep: bool,
     /// Whether the tasks run at the lowest CPU priority until they exit.
-    lowest_priority: bool,
+    pub(super) lowest_priority: bool,
 }
 
 impl PendingStop {
@@ -43,16 +43,6 @@ impl PendingStop {
         let (keep, lowest_priority) =
             (self.keep || other.keep, self.lowest_priority || other.lowest_priority);
         Self { deadline: self.deadline.min(other.deadline), keep, lowest_priority }
-    }
-
-    /// Converts the pending stop of a lease's tasks to a request for a launcher process.
-    pub(super) fn to_request(self) -> StopRequest {
-        let remaining = self.deadline.saturating_duration_since(Instant::now()).as_millis();
-        StopRequest {
-            grace_ms: u64::try_from(remaining).unwrap_or(u64::MAX),
-            keep: self.keep,
-            lowest_priority: self.lowest_priority,
-        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Builds the records of tasks that run inside the worker, without a process.
 
-use crate::launcher::{self, wire::LaunchRequest};
+use super::texts::TaskInput;
 use matrixai_proto::v1;
+use matrixai_tasks::outcomes::EXITED;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
@@ -20,17 +21,17 @@ impl TaskStart {
     }
 
     /// Returns the record of a task that succeeded with this standard output.
-    pub(super) fn into_record(self, order: &LaunchRequest, stdout: Vec<u8>) -> v1::TaskRecord {
+    pub(super) fn into_record(self, task: &TaskInput, stdout: Vec<u8>) -> v1::TaskRecord {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         v1::TaskRecord {
-            index: order.index,
-            attempt: order.attempt,
-            end: launcher::EXITED.to_owned(),
+            index: task.index,
+            attempt: 1,
+            end: EXITED.to_owned(),
             started_us: micros(self.unix),
             ran_us: micros(self.from.elapsed()),
             stdout_bytes: stdout.len() as u64,
             stdout,
-            stands_for: order.stands_for,
+            stands_for: task.stands_for,
             ..v1::TaskRecord::default()
         }
     }

@@ -3,7 +3,6 @@
 
 use crate::{
     agent::Array,
-    launcher::wire::LaunchRequest,
     run::{failure::Failure, job::Job},
 };
 use matrixai_encryption::DataRole;
@@ -19,8 +18,6 @@ pub(super) struct TaskParameters {
     /// tasks have no lines.
     lines: Vec<(u64, Lines)>,
     indices: Option<Lines>,
-    /// The number of the lease that the parameters belong to.
-    lease: u32,
 }
 
 impl TaskParameters {
@@ -58,7 +55,7 @@ impl TaskParameters {
                 ));
             }
         }
-        Ok(Self { lines, indices, lease: array.attempt })
+        Ok(Self { lines, indices })
     }
 
     /// Returns the index that a task's program sees instead of its own, if the job remaps indices.
@@ -66,20 +63,34 @@ impl TaskParameters {
         self.indices.as_ref().and_then(|indices| indices.line(index).parse().ok())
     }
 
-    /// Builds the launcher request for the task with this index.
-    pub(super) fn request(&self, index: u64, attempt: u32) -> LaunchRequest {
+    /// Returns the input of the task with this index.
+    pub(super) fn input(&self, index: u64) -> TaskInput {
         let stands_for = self.stands_for(index);
         let at = stands_for.unwrap_or(index);
         let part = self.lines.iter().rfind(|(first, _)| *first <= at);
         let line = part.map(|(first, lines)| lines.line(at.saturating_sub(*first)));
-        LaunchRequest {
-            index,
-            attempt,
-            line,
-            stands_for,
-            lease: self.lease,
-            ..LaunchRequest::default()
-        }
+        TaskInput { index, line, stands_for }
+    }
+}
+
+/// The values in which one task differs from the other tasks of its job.
+#[derive(Debug)]
+pub(super) struct TaskInput {
+    pub(super) index: u64,
+    pub(super) line: Option<String>,
+    /// The task index that the program sees, if it differs from `index`.
+    pub(super) stands_for: Option<u64>,
+}
+
+impl TaskInput {
+    /// Returns the input of a task that has neither a line nor a remapped index.
+    pub(super) const fn plain(index: u64) -> Self {
+        Self { index, line: None, stands_for: None }
+    }
+
+    /// Returns the index that the task's program sees.
+    pub(super) fn visible_index(&self) -> u64 {
+        self.stands_for.unwrap_or(self.index)
     }
 }
 
@@ -173,23 +184,16 @@ mod tests {
         assert!(
             matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(reason)) if reason.contains("line 2"))
         );
-        let parameters = TaskParameters {
-            lines: vec![(0, text("a\nb\nc\n", 3))],
-            indices: Some(indices),
-            lease: 7,
-        };
+        let parameters =
+            TaskParameters { lines: vec![(0, text("a\nb\nc\n", 3))], indices: Some(indices) };
         let seen = [0, 1]
-            .map(|index| parameters.request(index, 1))
+            .map(|index| parameters.input(index))
             .map(|request| (request.index, request.visible_index(), request.line));
         assert_eq!(seen, [(0, 2, Some("c".to_owned())), (1, 0, Some("a".to_owned()))]);
         let parameters = TaskParameters {
             lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))],
             indices: None,
-            lease: 7,
         };
-        assert_eq!(
-            [1, 2, 3].map(|index| parameters.request(index, 1).line.unwrap()),
-            ["b", "c", "d"]
-        );
+        assert_eq!([1, 2, 3].map(|index| parameters.input(index).line.unwrap()), ["b", "c", "d"]);
     }
 }

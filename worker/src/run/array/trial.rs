@@ -3,12 +3,9 @@
 //! other machines to run, as long as there are any.
 
 use super::outcome::succeeded;
-use crate::{
-    agent::Array,
-    launcher::{INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT},
-    text::truncate,
-};
+use crate::{agent::Array, text::truncate};
 use matrixai_proto::v1::TaskRecord;
+use matrixai_tasks::outcomes::{INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT};
 
 /// A task that ran for this many microseconds evidently can run here, and would take as long to
 /// fail on any other machine.

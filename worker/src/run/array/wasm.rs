@@ -1,8 +1,14 @@
 //! Runs the tasks of a lease in the virtual machine, on compute threads of the worker itself.
+//!
+//! A task's files exist only in memory, and its large outputs are cached under their hashes. No name
+//! from a job reaches the host's file system, so the result is the same on every operating system.
 
 use super::{
-    listed_files::ListedFiles, outputs::FinishedTask, pack, pending::PendingTasks,
-    task_start::TaskStart, tasks::Remainder, texts::TaskParameters,
+    listed_files::ListedFiles,
+    pack_part,
+    pending::{PendingTasks, Remainder},
+    task_start::TaskStart,
+    texts::TaskParameters,
 };
 use crate::{
     agent::{Array, Event},
@@ -29,14 +35,14 @@ struct WasmLease<'a> {
     program: OnceCell<Arc<WasmJob>>,
     parameters: TaskParameters,
     pending: Arc<Mutex<PendingTasks>>,
-    done: mpsc::Sender<FinishedTask>,
+    done: mpsc::Sender<v1::TaskRecord>,
 }
 
 /// Runs all tasks and forwards their records. Returns the part of the lease that did not run.
 pub(super) async fn run(
     job: &Job,
     array: &Array,
-    done: mpsc::Sender<FinishedTask>,
+    done: mpsc::Sender<v1::TaskRecord>,
 ) -> Result<Remainder, Failure> {
     let parameters = TaskParameters::fetch(job, array).await?;
     let pending = Arc::new(Mutex::new(PendingTasks::for_lease(array, &[])));
@@ -73,14 +79,14 @@ impl WasmLease<'_> {
             }
             let Some(index) = next else { return Ok(()) };
             // The receiver is gone only if the lease has ended.
-            self.done.send(self.run_task(index).await?.into()).await.ok();
+            self.done.send(self.run_task(index).await?).await.ok();
         }
     }
 
     async fn run_task(&self, index: u64) -> Result<v1::TaskRecord, Failure> {
         let program = Arc::clone(self.program.get_or_try_init(|| self.load()).await?);
-        let (request, start) = (self.parameters.request(index, 1), TaskStart::now());
-        let timed = start.into_record(&request, Vec::new());
+        let (task, start) = (self.parameters.input(index), TaskStart::now());
+        let timed = start.into_record(&task, Vec::new());
         // The thread must also stop if this future is dropped without the lease being cancelled.
         let alive = Arc::new(());
         let wanted = Arc::downgrade(&alive);
@@ -88,7 +94,7 @@ impl WasmLease<'_> {
             .job
             .compute(move |pacer| {
                 let mut proceed = || pacer.proceed() && wanted.strong_count() > 0;
-                let ran = program.run(index, request.stands_for, request.line, &mut proceed);
+                let ran = program.run(index, task.stands_for, task.line, &mut proceed);
                 (!matches!(ran, Err(Interrupted::Cancelled))).then_some(ran)
             })
             .await?;
@@ -117,8 +123,12 @@ impl WasmLease<'_> {
         let listed_bytes = packed.len();
         for part in &own_parts {
             packed.extend_from_slice(
-                &job.fetch_decrypted(DataRole::Input, &pack::hash_of(part)?, part.bytes.into())
-                    .await?,
+                &job.fetch_decrypted(
+                    DataRole::Input,
+                    &pack_part::hash_of(part)?,
+                    part.bytes.into(),
+                )
+                .await?,
             );
         }
         let tasks = array.spec.tasks;

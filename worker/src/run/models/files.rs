@@ -9,6 +9,11 @@ use crate::{
 };
 use matrixai_answers::{ModelFiles, ModelShape, PinnedModel, text::TextProcess};
 use matrixai_model::WeightFile;
+use matrixai_platform::{
+    attributes::touch,
+    fs::{FileExt as _, allocated_bytes, is_in_use, make_sparse, rename},
+    process::own_program,
+};
 use matrixai_proto::{envelope::random, v1};
 use matrixai_protocol::{Hash, Sha256, language::ModelFile, sha256};
 use prost::Message as _;
@@ -16,10 +21,8 @@ use std::{
     fs::{self, File},
     io,
     ops::Range,
-    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::SystemTime,
 };
 
 /// The name of the directories with sparse files. `layers` beside them holds those of images.
@@ -54,7 +57,7 @@ pub(super) async fn fetch(
         ModelShape::Decoder(decoder) => decoder.vocabulary,
         ModelShape::Encoder(config) => config.vocabulary,
     };
-    let text = TextProcess::new(crate::own_program::PATH.into(), texts, vocabulary);
+    let text = TextProcess::new(own_program(), texts, vocabulary);
     Ok(ModelFiles { weights, merged_adapter, adapter, text: Some(Arc::new(text)) })
 }
 
@@ -72,8 +75,7 @@ async fn sparse_file(
     let mut name = Sha256::with_prefix(&file.bytes.to_le_bytes());
     pieces.iter().for_each(|piece| name.update(&piece.encode_length_delimited_to_vec()));
     let path = directory.join(hex::encode(name.finish()));
-    let touched = File::open(&path).and_then(|cached| cached.set_modified(SystemTime::now()));
-    if let Ok(mapped) = touched.and_then(|()| WeightFile::map(&path)) {
+    if let Ok(mapped) = touch(&path).and_then(|()| WeightFile::map(&path)) {
         let (cached, wanted) = (mapped.clone(), pieces.iter().map(|of| (*of).clone()).collect());
         if blocking(move || has_pieces(&cached, wanted)).await {
             return Ok(mapped);
@@ -94,7 +96,11 @@ async fn sparse_file(
         blocking(write).await.map_err(Failure::internal)?;
     }
     let mapped = WeightFile::map(&partial.path).map_err(Failure::internal)?;
-    fs::rename(&partial.path, path).map(|()| mapped).map_err(Failure::internal)
+    match blocking(move || rename(&partial.path, &path)).await {
+        // Windows refuses to replace a file that another task has mapped. This mapping stays valid.
+        Err(error) if !is_in_use(&error) => Err(Failure::internal(error)),
+        Ok(()) | Err(_) => Ok(mapped),
+    }
 }
 
 /// Returns whether a sparse file has these pieces with their hashes.
@@ -154,8 +160,8 @@ impl PartialFile {
     fn create(directory: &Path, length: u64, room: u64) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         let described = |entry: fs::DirEntry| {
-            let found = entry.metadata().ok()?;
-            Some((found.modified().ok()?, found.blocks() * 512, entry.path()))
+            let (found, path) = (entry.metadata().ok()?, entry.path());
+            Some((found.modified().ok()?, allocated_bytes(&path).ok()?, path))
         };
         let mut cached: Vec<_> = fs::read_dir(directory)?.flatten().filter_map(described).collect();
         cached.sort();
@@ -168,6 +174,7 @@ impl PartialFile {
         let name = hex::encode(random::<12>().map_err(io::Error::other)?);
         let path = directory.join(format!("{name}.part"));
         let partial = Self { file: File::create_new(&path)?, path };
+        make_sparse(&partial.file);
         partial.file.set_len(length).map(|()| partial)
     }
 }

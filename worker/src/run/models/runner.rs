@@ -109,7 +109,9 @@ impl ModelRunner {
     pub(super) fn has_stopped(&self) -> bool {
         // An idle model would notice a faulty tuned kernel only by failing its next task.
         let has_fallen_back = self.gpu.as_ref().is_some_and(|(then, gpu)| gpu.variants() != *then);
-        self.failure.get().is_some() || has_fallen_back || self.files.are_damaged()
+        // A halt for the machine's owner closes the inbox without a failure.
+        let has_ended = self.failure.get().is_some() || self.inbox.is_closed();
+        has_ended || has_fallen_back || self.files.are_damaged()
     }
 
     /// Returns a new session, and a future that completes when the session has been dropped.
