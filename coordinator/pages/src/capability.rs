@@ -99,6 +99,7 @@ impl Capabilities {
             (true, false, false) => "containers and training",
             (false, true, true) => "plain programs, training and inference, no containers",
             (false, true, false) => "plain programs and training, no containers",
+            (false, false, true) if self.wasm => "training, inference and WebAssembly modules only",
             (false, false, true) => "training and inference only",
             (false, false, false) => "training only",
         }
@@ -219,6 +220,17 @@ mod tests {
             Capabilities::new(&private, true).check(&Form::parse("kind=folder&requirements=r.txt")),
             Ok(())
         );
+    }
+
+    #[test]
+    fn a_machine_for_built_in_work_lists_its_modules() {
+        let features =
+            v1::Features { inference: true, verified_programs: true, ..Default::default() };
+        let machine = v1::Machine { features: Some(features), ..Default::default() };
+        let capabilities = Capabilities::for_renters(&machine);
+        assert_eq!(capabilities.summary(), "training, inference and WebAssembly modules only");
+        assert_eq!(capabilities.check(&Form::parse("kind=wasm")), Ok(()));
+        assert!(capabilities.check(&Form::parse("kind=folder")).is_err());
     }
 
     #[test]

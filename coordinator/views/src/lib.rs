@@ -42,7 +42,7 @@ pub use job::{
     rounds_wanted, seconds, undisclosed_disputes_text, unsaved_volumes_text,
 };
 pub use job_filter::matches_filters;
-pub use machine::machine;
+pub use machine::{machine, operating_system};
 pub use market::{agreement, offer, prices, trade};
 pub use objective::{ObjectiveFigures, ObjectiveKind, ObjectiveProgress, sample_line};
 pub use pool::{fee_percent, pool, pool_member, pool_workloads};

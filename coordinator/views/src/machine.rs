@@ -57,6 +57,12 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
     })
 }
 
+/// Returns the operating system that a machine claims, without the version of its kernel.
+pub fn operating_system(machine: &v1::Machine) -> &str {
+    let claimed = machine.inventory.as_ref().map_or("", |inventory| inventory.os.as_str());
+    claimed.split_once(", kernel ").map_or(claimed, |(name, _)| name)
+}
+
 fn speed(speed: &v1::Speed) -> Value {
     json!({
         "kernel": speed.kernel,

@@ -19,7 +19,7 @@ use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::Value;
 
-const OFFER_COLUMNS: [&str; 14] = [
+const OFFER_COLUMNS: [&str; 15] = [
     "offer",
     "MAI/h",
     "MAI/10¹⁵ operations",
@@ -34,9 +34,10 @@ const OFFER_COLUMNS: [&str; 14] = [
     "region",
     "machine",
     "owner",
+    "system",
 ];
 
-const MACHINE_COLUMNS: [&str; 11] = [
+const MACHINE_COLUMNS: [&str; 12] = [
     "machine",
     "status",
     "fgemm (measured)",
@@ -48,6 +49,7 @@ const MACHINE_COLUMNS: [&str; 11] = [
     "CPU (claimed)",
     "memory",
     "owner",
+    "system",
 ];
 
 /// The columns most relevant to a buyer, which a terminal shows first, with their short headers.
@@ -176,6 +178,7 @@ fn listing_row(listing: &v1::Listing) -> Vec<String> {
         or_dash(&region),
         short_id(&machine.id),
         short_id(&machine.owner),
+        or_dash(views::operating_system(machine)),
     ]
 }
 
@@ -201,6 +204,7 @@ fn pool_row(name: &str, pool: &v1::PoolCapacity, offer: &v1::Offer) -> Vec<Strin
         "–".to_owned(),
         "–".to_owned(),
         short_id(offer.party()),
+        "–".to_owned(),
     ]
 }
 
@@ -217,6 +221,7 @@ fn machine_row(machine: &v1::Machine, price: String) -> Vec<String> {
         cpu_and_gpus(machine),
         memory(machine),
         short_id(&machine.owner),
+        or_dash(views::operating_system(machine)),
     ]
 }
 

@@ -205,7 +205,7 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
     };
     html(
         "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet \
-         small\">{}<br>Runs {} · up to {}{}{}</div></div><div>{}</div><div class=\"record\">{}<div \
+         small\">{}{}<br>Runs {} · up to {}{}{}</div></div><div>{}</div><div class=\"record\">{}<div \
          class=\"quiet small\">{}</div></div><div class=\"cost\"><div \
          class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div \
          class=\"do\">{}</div></li>",
@@ -213,6 +213,9 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
             &id,
             &hardware::link(&machine),
             &hardware::resources(&machine, offer.disk_gib),
+            &Some(matrixai_views::operating_system(&machine))
+                .filter(|name| !name.is_empty())
+                .map(|name| format!(" · {name}")),
             &hardware::capabilities(&machine),
             &units::seconds(offer.duration_max_s),
             &(!offer.reserve_price.is_empty()).then_some(", interruptible"),
@@ -246,7 +249,7 @@ fn pool_row(name: &str, pool: &v1::PoolCapacity, offer: &v1::Offer, query: &Form
     };
     html(
         "<li id=\"pool-{}\"><div class=\"kind\"><div class=\"what\">Pool {}</div><div class=\"quiet \
-         small\">{}<br>Runs {} · up to {}</div></div><div>{}</div><div class=\"record\">{}</div><div \
+         small\">{}{}<br>Runs {} · up to {}</div></div><div>{}</div><div class=\"record\">{}</div><div \
          class=\"cost\"><div class=\"price\">{}/h</div><div class=\"quiet small\">per \
          machine<br>{}</div></div><div class=\"do\"><a class=\"button\" href=\"{}\">View<span \
          class=\"unseen\"> the machines of {}</span></a></div></li>",

@@ -146,7 +146,7 @@ impl State {
             }
             Programs::None => {
                 return "It runs no programs: `worker --programs owner` allows its owner's \
-                        programs."
+                        programs, but only on Linux."
                     .to_owned();
             }
             Programs::Owner => "its owner's programs",
