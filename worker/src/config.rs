@@ -190,7 +190,7 @@ impl TaskGpus {
 
 /// The conditions under which a worker pauses or drains, in addition to `matrixai worker pause` and
 /// `drain`.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PauseConfig {
     /// The hours of the day in which the worker accepts no new work, such as `08:00-18:00`. Empty
@@ -209,6 +209,9 @@ pub struct PauseConfig {
     pub pause_for_gpu_programs: bool,
     /// Whether the worker pauses while the machine's network connection is metered.
     pub pause_on_metered: bool,
+    /// The number of seconds after paid work for which the worker may postpone the machine's idle sleep.
+    /// With 0, it never does.
+    pub keep_awake_s: u32,
 }
 
 /// A daily time range in minutes after local midnight. The range may span midnight.

@@ -68,12 +68,14 @@ pub(crate) struct Shell {
     pub(crate) drained: Cancel,
     /// Set once the coordinators have acknowledged that this machine is going offline.
     pub(crate) offline_acked: Cancel,
+    pub(crate) paid_work: Arc<crate::availability::PaidWork>,
 }
 
 impl Shell {
     /// Performs one action that the agent requested. This method must be called inside the Tokio
     /// runtime.
     pub(crate) fn perform(&mut self, action: Action) {
+        self.paid_work.observe(&action);
         match action {
             Action::Run(assignment) => {
                 tracing::debug!(key = assignment.key, "started");
