@@ -4,16 +4,20 @@
 mod cpu;
 mod disk;
 mod gpu;
+#[cfg(target_os = "linux")]
+mod task_gpus;
 mod visible_gpus;
 
-pub(crate) use matrixai_telemetry::memory::{free_bytes, total_bytes};
-pub(crate) use visible_gpus::{PCI_BUS_ORDER, VisibleGpus, gpu_indices, uuids, with_gpus};
+pub(crate) use matrixai_platform::memory::{free_bytes, total_bytes};
+#[cfg(target_os = "linux")]
+pub(crate) use task_gpus::{PCI_BUS_ORDER, uuids, with_gpus};
+pub(crate) use visible_gpus::{VisibleGpus, gpu_indices};
 
 use matrixai_kernels::gpu::GpuDescription;
 use matrixai_proto::v1::{Gpu, Inventory};
 use matrixai_protocol::array::{DISK_GIB, RESOURCE_MAX, RESOURCES_MAX, Resources};
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
 };
@@ -22,10 +26,6 @@ use tokio::net::{UdpSocket, lookup_host};
 /// The maximum text length and the maximum number of GPUs that the ledger accepts in an inventory.
 pub(crate) const TEXT_BYTES_MAX: usize = 128;
 const GPUS_MAX: usize = 16;
-
-fn read(path: &str) -> String {
-    fs::read_to_string(path).unwrap_or_default()
-}
 
 /// Returns the number of cores that this process may use.
 pub(crate) fn cores() -> u32 {
@@ -46,21 +46,22 @@ pub(crate) fn inventory(
     let short = |text: String| crate::text::truncate(&text, TEXT_BYTES_MAX).to_owned();
     Inventory {
         cpu_model: short(
-            cpu::model(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+            matrixai_platform::cpu::model_name()
+                .unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         ),
         cores: cores(),
         isa: cpu::isa(),
         ram_bytes: total_bytes(),
         disk_bytes: disk_bytes(data),
         gpus: gpu::with_drivers(
-            gpu::find(Path::new("/")),
+            gpu::find(),
             gpus.iter().map(|gpu| (gpu.name.as_str(), gpu.memory_bytes)),
         )
         .into_iter()
         .take(GPUS_MAX)
         .map(|found| Gpu { model: short(found.model), ram_bytes: found.ram_bytes })
         .collect(),
-        os: short(os_name(&read("/etc/os-release"), &read("/proc/sys/kernel/osrelease"))),
+        os: short(matrixai_platform::system::name()),
         region: region.to_owned(),
         disk_bytes_per_s: if first { disk::write_bytes_per_s(data) } else { 0 },
     }
@@ -109,18 +110,7 @@ fn disk_bytes(data: &Path) -> u64 {
 /// Returns the free bytes available to an unprivileged user on the file system of `data`, or `None`
 /// if unknown.
 pub(crate) fn free_disk(data: &Path) -> Option<u64> {
-    rustix::fs::statvfs(data).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-fn os_name(os_release: &str, kernel: &str) -> String {
-    let name = os_release
-        .lines()
-        .find_map(|line| line.strip_prefix("PRETTY_NAME="))
-        .map_or(std::env::consts::OS, |name| name.trim().trim_matches('"'));
-    match kernel.trim() {
-        "" => name.to_owned(),
-        kernel => format!("{name}, kernel {kernel}"),
-    }
+    matrixai_platform::fs::disk_space(data).ok().map(|disk| disk.free)
 }
 
 #[cfg(test)]
@@ -137,14 +127,5 @@ mod tests {
         assert!(found.ram_bytes > 64 << 20, "{}", found.ram_bytes);
         assert!(found.disk_bytes > 0 && found.disk_bytes_per_s > 0);
         assert!(found.gpus.iter().all(|gpu| !gpu.model.is_empty()));
-    }
-
-    #[test]
-    fn the_system_is_named_with_its_kernel() {
-        assert_eq!(
-            os_name("NAME=x\nPRETTY_NAME=\"Debian 13\"\n", "6.18.44\n"),
-            "Debian 13, kernel 6.18.44"
-        );
-        assert_eq!(os_name("", ""), std::env::consts::OS);
     }
 }

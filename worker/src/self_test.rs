@@ -1,14 +1,26 @@
-//! Selects the implementations of the benchmark (drilling) kernels at startup by running their
-//! known-answer tests.
+//! Runs the known-answer tests at startup. They decide whether the worker may accept work at all, and
+//! select the implementations of the benchmark (drilling) kernels.
 
 use crate::hardware;
+use matrixai_devices::{WrongAnswers, check_known_answers};
 use matrixai_kernels::{KernelDispatcher, gpu::Gpus};
 use matrixai_protocol::drilling::Kernel;
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 /// The drilling kernels that run on GPUs if the machine has any. Jobs are split by the speed of
 /// `fgemm`, so that kernel runs on a GPU only if language models do.
 const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
+
+/// Checks the arithmetic of training, inference and WASI programs on every code path of this CPU.
+/// A worker that failed these tests would be convicted in its first dispute, so it does not start.
+pub(crate) fn check_arithmetic() -> Result<(), WrongAnswers> {
+    let start = Instant::now();
+    let answers = check_known_answers();
+    WrongAnswers::check(&answers)?;
+    let (tests, milliseconds) = (answers.len(), start.elapsed().as_millis());
+    tracing::info!(tests, milliseconds, "the CPU gives all known answers");
+    Ok(())
+}
 
 /// Runs the known-answer tests of all kernels for every implementation available on this machine,
 /// on all cores, and logs the implementations that fail.

@@ -39,6 +39,8 @@ pub struct Trial {
     pub options: TrainingOptions,
     /// The number of tokens of each text.
     pub lengths: Vec<usize>,
+    /// The instruction set of the computations on the CPU.
+    pub instructions: InstructionSet,
 }
 
 impl Trial {
@@ -68,6 +70,7 @@ impl Trial {
             has_adapter: false,
             options: TrainingOptions::default(),
             lengths: vec![11, 4],
+            instructions: InstructionSet::fastest(),
         }
     }
 
@@ -225,7 +228,9 @@ impl Trial {
     /// Returns the model on the CPU, with random trainable weights.
     #[must_use]
     pub fn trainer(&self) -> Transformer {
-        let loaded = Transformer::from_files(&self.spec(), &[self.weights()], None, &[0; 32], 1);
+        let (weights, pool) = (self.weights(), ThreadPool::new(self.instructions, 1));
+        let loaded =
+            Transformer::with_thread_pool(&self.spec(), &[weights.bytes()], None, &[0; 32], pool);
         randomised(loaded.expect(VALID))
     }
 
@@ -297,7 +302,7 @@ impl Trial {
             batch_tokens: 200,
             reuses_prefixes: true,
         };
-        let thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
+        let thread_pool = ThreadPool::new(self.instructions, 1);
         let mut engine = match InferenceEngine::new(model, thread_pool, limits) {
             Err(InferenceError::Device(error)) => return Err(error),
             created => created.expect(VALID),

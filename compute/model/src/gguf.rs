@@ -20,7 +20,7 @@ mod writer;
 pub use decoder::{decoder, decoder_of_parts};
 pub use metadata::{GgufMetadata, is_gguf};
 pub use parts::{model_name, part_names};
-pub use random::{BYTE_TOKENIZER_TOKENS, periodic_model, random_model};
+pub use random::{BYTE_TOKENIZER_TOKENS, periodic_model, random_model, random_weights};
 pub use table::setting_ranges;
 pub(crate) use table::{GgufContents, first_tensor};
 pub use writer::GgufWriter;

@@ -1,16 +1,4 @@
-//! Detects the CPU model and the instruction set extensions that affect speed.
-
-/// Returns the model name of the first CPU in `/proc/cpuinfo`. The field name differs by
-/// architecture.
-pub(super) fn model(cpuinfo: &str) -> Option<String> {
-    ["model name", "Model", "cpu model", "uarch"].iter().find_map(|wanted| {
-        cpuinfo.lines().find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            let value = value.trim();
-            (name.trim() == *wanted && !value.is_empty()).then(|| value.to_owned())
-        })
-    })
-}
+//! Detects the instruction set extensions that affect speed.
 
 /// Returns the x86-64 instruction set extensions that this CPU supports, among those that affect
 /// speed.
@@ -56,24 +44,11 @@ pub(super) fn isa() -> Vec<String> {
     Vec::new()
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_arch = "x86_64"))]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_name_is_the_first_processors() {
-        let x86 = "processor\t: 0\nvendor_id\t: AuthenticAMD\nmodel\t\t: 1\nmodel name\t: AMD \
-                   EPYC 7B13\n\nmodel name\t: B\n";
-        assert_eq!(model(x86).as_deref(), Some("AMD EPYC 7B13"));
-        assert_eq!(
-            model("processor\t: 0\nModel\t\t: Raspberry Pi 5\n").as_deref(),
-            Some("Raspberry Pi 5")
-        );
-        assert_eq!(model("processor : 0\nmodel name : \n"), None);
-    }
-
-    #[test]
-    #[cfg(target_arch = "x86_64")]
     fn detection_agrees_with_the_kernels_list() {
         let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();

@@ -3,13 +3,11 @@
 //! speed unless `CUDA_DEVICE_ORDER` is set, so the launcher sets it for tasks (`launcher/task.rs`).
 //! The number of `nvidia-smi` is called a GPU's index here, and CUDA's number its ordinal.
 
+use super::gpu::DRIVER_GPUS_DIR;
 use matrixai_devices::mock_driver;
 use matrixai_kernels::gpu::{GpuDescription, MockDriver};
-use matrixai_proto::v1::Features;
 use std::{collections::BTreeSet, env, fs, path::Path};
 
-/// The directory in which the NVIDIA driver lists GPUs, with one subdirectory per PCI address.
-const DRIVER_GPUS_DIR: &str = "/proc/driver/nvidia/gpus";
 /// The environment variable that makes CUDA number GPUs as `nvidia-smi` does.
 pub(crate) const PCI_BUS_ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
 
@@ -24,9 +22,9 @@ pub(crate) enum VisibleGpus {
 
 /// The driver's description of one GPU.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct GpuInfo {
-    model: String,
-    uuid: String,
+pub(super) struct GpuInfo {
+    pub(super) model: String,
+    pub(super) uuid: String,
     pci_address: String,
 }
 
@@ -59,37 +57,6 @@ pub(crate) fn gpu_indices(gpus: &[GpuDescription]) -> Vec<Option<u32>> {
     indices(&installed(), gpus, mask().as_deref(), is_ordered_by_bus())
 }
 
-/// Returns the UUIDs of this machine's GPUs by index, where the driver lists them.
-pub(crate) fn uuids() -> Vec<Option<String>> {
-    installed()
-        .into_iter()
-        .map(|gpu| Some(gpu.uuid).filter(|uuid| uuid.starts_with("GPU-")))
-        .collect()
-}
-
-/// Adds the count, model and memory of the GPUs that tasks may use to `features`.
-pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &[GpuDescription]) -> Features {
-    let (all, indices) = (installed(), gpu_indices(gpus));
-    let model_of = |number: &u32| {
-        let described = gpus.iter().zip(&indices).find(|(_, index)| **index == Some(*number));
-        described
-            .map(|(gpu, _)| gpu.name.as_str())
-            .or_else(|| all.get(*number as usize).map(|info| info.model.as_str()))
-            .unwrap_or_default()
-    };
-    let models: BTreeSet<&str> = numbers.iter().map(model_of).collect();
-    let memory = |model: &&str| {
-        gpus.iter().filter(|gpu| gpu.name == *model).map(|gpu| gpu.memory_bytes).min().unwrap_or(0)
-    };
-    let common = models.first().filter(|_| models.len() == 1).copied().unwrap_or_default();
-    Features {
-        gpus: u32::try_from(numbers.len()).unwrap_or(u32::MAX),
-        gpu_model: crate::text::truncate(common, super::TEXT_BYTES_MAX).to_owned(),
-        gpu_ram_bytes: models.iter().map(memory).min().unwrap_or(0),
-        ..features
-    }
-}
-
 fn mask() -> Option<String> {
     env::var_os("CUDA_VISIBLE_DEVICES").map(|mask| mask.to_string_lossy().into_owned())
 }
@@ -99,10 +66,10 @@ fn is_ordered_by_bus() -> bool {
 }
 
 /// Returns the machine's GPUs, including hidden ones. The list is empty on some systems that have
-/// GPUs, such as WSL2.
-fn installed() -> Vec<GpuInfo> {
+/// GPUs, such as Windows and WSL2.
+pub(super) fn installed() -> Vec<GpuInfo> {
     let of_mock = mock_driver().map(|library| MockDriver::gpu_directory(&library));
-    listed(of_mock.as_deref().unwrap_or(Path::new(DRIVER_GPUS_DIR)))
+    of_mock.as_deref().or(DRIVER_GPUS_DIR.map(Path::new)).map(listed).unwrap_or_default()
 }
 
 /// Computes [`gpu_indices`]. `all` is the last resort, because it also lists the GPUs that a

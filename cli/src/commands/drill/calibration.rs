@@ -2,7 +2,6 @@
 //! in ut, the unit of computing power, but proves nothing to others and earns nothing.
 
 use matrixai_kernels::whetstone;
-use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use std::thread;
 
@@ -42,8 +41,7 @@ fn run(clock_s: impl Fn() -> f64) -> f64 {
 
 /// Returns the CPU time of the calling thread, in seconds.
 fn cpu_s() -> f64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+    matrixai_platform::cpu::thread_time().as_secs_f64()
 }
 
 pub(super) fn value(cores: &[f64]) -> Value {

@@ -10,14 +10,14 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result};
-use matrixai_devices::allows_tuned_kernels;
+use matrixai_devices::{allows_tuned_kernels, mock_driver};
 use matrixai_kernels::{
     Compute as _, Reference, Unthrottled,
     gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
-use std::{fs, io, os::unix::fs::DirBuilderExt as _, sync::atomic::AtomicBool, time::Instant};
+use std::{fs, io, sync::atomic::AtomicBool, time::Instant};
 
 /// The fixed seed of the benchmark work units that are run locally as tests.
 const SEED: [u8; SEED_BYTES] = [7; SEED_BYTES];
@@ -69,12 +69,15 @@ fn real_gpus() -> Gpus {
     gpus
 }
 
-/// Loads the mock GPUs. Their driver is built in a private temporary directory, which is removed
-/// once it is loaded.
+/// Loads the mock GPUs. Unless the environment names their driver, it is built in a private temporary
+/// directory. That is removed once the driver is loaded, as far as the system allows it.
 fn mock_gpus() -> Result<Gpus> {
+    if let Some(library) = mock_driver() {
+        return Ok(Gpus::mocked(&library));
+    }
     let folder = std::env::temp_dir().join(format!("matrixai-mock-{}", std::process::id()));
-    let built =
-        fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| build_mock_driver(&folder));
+    let built = matrixai_platform::fs::create_private_dir(&folder)
+        .and_then(|()| build_mock_driver(&folder));
     let gpus = built.map(|library| Gpus::mocked(&library));
     if !matches!(&gpus, Err(error) if error.kind() == io::ErrorKind::AlreadyExists) {
         fs::remove_dir_all(&folder).ok();

@@ -55,7 +55,7 @@ impl ModelReport {
         let products = measure_products(gpu, scale);
         self.products = self.measured("the products of an 8B model", products).unwrap_or_default();
         // A value of zero means that the operating system does not report free memory.
-        let free = matrixai_telemetry::memory::free_bytes();
+        let free = matrixai_platform::memory::free_bytes();
         if !self.is_simulated && (1..MODEL_HOST_BYTES).contains(&free) {
             let needed = MODEL_HOST_BYTES >> 30;
             self.skipped.push(format!("a whole 8B model needs {needed} GiB of the host's memory"));

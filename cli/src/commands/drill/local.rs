@@ -7,6 +7,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result};
+use matrixai_devices::{KnownAnswer, WrongAnswers, check_known_answers};
 use matrixai_kernels::{
     self as kernels, Compute, KernelDispatcher, Microbenchmark, Reference, SimdKernels, Unthrottled,
 };
@@ -87,7 +88,7 @@ pub(super) fn show_digest(
     output::show(format, &value, || digest);
 }
 
-/// Runs the benchmark kernels' known-answer tests on every code path of this CPU.
+/// Runs the known-answer tests of a worker on every code path of this CPU.
 pub(super) fn selftest(format: Format) -> Result<()> {
     let chosen = KernelDispatcher::new(threads(0));
     let trials: Vec<Value> = chosen
@@ -95,7 +96,12 @@ pub(super) fn selftest(format: Format) -> Result<()> {
         .iter()
         .map(|trial| json!({ "path": trial.path, "kernel": trial.kernel.as_str(), "right": trial.passed }))
         .collect();
-    let value = json!({ "trials": trials });
+    let start = Instant::now();
+    let answers = check_known_answers();
+    let seconds = start.elapsed().as_secs_f64();
+    let describe = |KnownAnswer { path, test, hash, is_right }: &KnownAnswer| json!({ "path": path, "test": test, "hash": hash, "right": is_right });
+    let described: Vec<Value> = answers.iter().map(describe).collect();
+    let value = json!({ "trials": trials, "known_answers": described, "seconds": seconds });
     output::show(format, &value, || {
         let row = |trial: &kernels::SelfTestResult| {
             vec![
@@ -104,11 +110,13 @@ pub(super) fn selftest(format: Format) -> Result<()> {
                 if trial.passed { "right" } else { "WRONG" }.to_owned(),
             ]
         };
-        output::table(
+        let drilling = output::table(
             &["path", "kernel", "known answers"],
             &chosen.self_tests().iter().map(row).collect::<Vec<_>>(),
-        )
+        );
+        format!("{drilling}\n{}", answer_table(&answers))
     });
+    WrongAnswers::check(&answers).map_err(|error| Error::local("drill", error))?;
     match chosen.disabled().as_slice() {
         [] => Ok(()),
         disabled => Err(Error::local(
@@ -116,6 +124,18 @@ pub(super) fn selftest(format: Format) -> Result<()> {
             format!("no implementation on this machine computes {} correctly", names(disabled)),
         )),
     }
+}
+
+/// Returns a table with the number of right answers on each path, and a row for each wrong one.
+fn answer_table(answers: &[KnownAnswer]) -> String {
+    let mut rows = Vec::new();
+    for of_path in answers.chunk_by(|one, next| one.path == next.path) {
+        let row = |test: &str, outcome: &str| [of_path[0].path, test, outcome].map(String::from);
+        let (right, wrong): (Vec<_>, Vec<_>) = of_path.iter().partition(|answer| answer.is_right);
+        rows.push(row(&format!("{} of {}", right.len(), of_path.len()), "right").to_vec());
+        rows.extend(wrong.iter().map(|answer| row(&answer.test, "WRONG").to_vec()));
+    }
+    output::table(&["path", "tests of models and WASI programs", "known answers"], &rows)
 }
 
 fn names(kernels: &[Kernel]) -> String {

@@ -110,6 +110,16 @@ pub fn periodic_model(
     Ok(with_byte_tokenizer(writer, decoder.vocabulary))
 }
 
+/// Returns the bytes of `count` random weights of at most about 1/16, in whole blocks of a file's format.
+#[must_use]
+pub fn random_weights(format: WeightFormat, count: usize, seed: u32) -> Vec<u8> {
+    let (mut bytes, mut draw) = (Vec::new(), Draw::new(&[0; 32], seed));
+    for _ in 0..count.div_ceil(format.block().0) {
+        push_block(&mut bytes, format, 0.0, 4, &mut draw);
+    }
+    bytes
+}
+
 /// Appends one block of weights within about 2^−`shift` of `mean`, which only F32 adds.
 fn push_block(bytes: &mut Vec<u8>, format: WeightFormat, mean: f32, shift: u32, draw: &mut Draw) {
     let start = bytes.len();
