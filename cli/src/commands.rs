@@ -5,21 +5,21 @@ pub(crate) mod account;
 pub(crate) mod admin;
 pub(crate) mod array;
 pub(crate) mod artifact;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) mod audit;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) mod auditor;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 mod backup;
 pub(crate) mod block;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) mod bootstrap;
 pub(crate) mod catalog;
 pub(crate) mod catalog_references;
 pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) mod cluster_init;
 pub(crate) mod context;
 pub(crate) mod dispute;
@@ -37,7 +37,7 @@ pub(crate) mod infer;
 mod infer_file;
 pub(crate) mod job;
 mod job_access;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 mod join_tokens;
 pub(crate) mod listing;
 pub(crate) mod login;
@@ -59,7 +59,7 @@ pub(crate) mod predict;
 pub(crate) mod progress;
 pub(crate) mod proof;
 mod records;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 mod recovery;
 pub(crate) mod relay;
 pub(crate) mod rent;
@@ -70,7 +70,7 @@ mod run_options;
 mod saves;
 pub(crate) mod serve;
 pub(crate) mod serve_rented;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) mod snapshot;
 pub(crate) mod spot_check;
 pub(crate) mod ssh;

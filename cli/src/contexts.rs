@@ -15,11 +15,11 @@
 
 use matrixai_client::{Error, Result, text};
 use matrixai_files::{PRIVATE, Survives};
+use matrixai_platform::{dirs, fs::create_private_dir_all};
 use matrixai_protocol::sha256;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -48,12 +48,9 @@ pub(crate) struct ContextRecord {
 impl ContextStore {
     /// Returns the user's store, which need not exist yet.
     pub(crate) fn of_user() -> Result<Self> {
-        let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
-        let directory = (named.filter(|path| path.is_absolute()))
-            .or_else(|| Some(std::env::home_dir()?.join(".config")))
-            .ok_or_else(|| {
-                Error::usage("contexts need a directory: set HOME or XDG_CONFIG_HOME")
-            })?;
+        let directory = dirs::config().ok_or_else(|| {
+            Error::usage("contexts need a directory: set HOME or XDG_CONFIG_HOME")
+        })?;
         Ok(Self(directory.join("matrixai")))
     }
 
@@ -204,7 +201,7 @@ impl ContextStore {
 
     pub(crate) fn create_directory(&self, name: &str) -> Result<()> {
         let path = self.0.join("contexts").join(name);
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        let created = create_private_dir_all(&path);
         created.map_err(|error| Error::local(&format!("create {}", path.display()), error))
     }
 
@@ -272,7 +269,7 @@ fn is_name(name: &str) -> bool {
 /// Durably replaces a file with one that only the user can read.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
     let write = || -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+        create_private_dir_all(path.parent().unwrap_or(path))?;
         matrixai_files::replace(path, text.as_bytes(), PRIVATE, Survives::PowerLoss)
     };
     write().map_err(|error| Error::local(&format!("write {}", path.display()), error))

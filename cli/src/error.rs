@@ -47,7 +47,16 @@ pub(crate) fn blame_option(error: Error, options: &[(&str, String)]) -> Error {
 #[cfg(not(feature = "servers"))]
 pub(crate) fn client_only() -> Error {
     Error::usage(
-        "this build is only a client, and this command needs the coordinator's or the worker's \
-         code: use a full build, which runs on Linux",
+        "this build is only a client, and this command needs the worker's code: use a full build",
     )
+}
+
+/// Returns the error of a subcommand that needs the coordinator's code, which this build lacks.
+#[cfg(not(coordinator))]
+pub(crate) fn no_coordinator() -> Error {
+    let build = if cfg!(feature = "servers") { "has no coordinator" } else { "is only a client" };
+    Error::usage(format!(
+        "this build {build}, and this command needs the coordinator's code: run it with a full \
+         build on Linux, for example in WSL"
+    ))
 }

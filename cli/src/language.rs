@@ -37,12 +37,13 @@ fn places(machines: &[(&[u8], u128)]) -> Value {
 /// Formats the lines of a report that suggest how to use the model in `directory`. `is_raw` says
 /// that it was trained without its chat template, which `generate` must then leave out too.
 fn next_steps(directory: &str, is_raw: bool) -> String {
+    let quoted = matrixai_platform::console::quote_path(directory.as_ref());
     if Pretrained::base_listing(Some(directory), None, &crate::inputs::reader()).is_some() {
-        return line("Next", &format!("matrixai serve --model {directory:?} --budget 5"));
+        return line("Next", &format!("matrixai serve --model {quoted} --budget 5"));
     }
     let raw = if is_raw { " --raw" } else { "" };
-    let generate = line("Next", &format!("matrixai generate{raw} {directory:?} \"PROMPT\""));
-    let serve = line("", &format!("matrixai serve --here --model {directory:?}"));
+    let generate = line("Next", &format!("matrixai generate{raw} {quoted} \"PROMPT\""));
+    let serve = line("", &format!("matrixai serve --here --model {quoted}"));
     format!("{generate}\n{serve}")
 }
 

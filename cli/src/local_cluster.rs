@@ -74,13 +74,7 @@ fn is_locked(path: &Path) -> bool {
 }
 
 fn path() -> Option<PathBuf> {
-    let named =
-        std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(
-        named
-            .or_else(|| Some(std::env::home_dir()?.join(".local/state")))?
-            .join("matrixai/up.json"),
-    )
+    Some(matrixai_platform::dirs::state()?.join("matrixai").join("up.json"))
 }
 
 #[cfg(test)]

@@ -1,11 +1,23 @@
 //! The `matrixai` binary: runs coordinators, workers and all client subcommands.
 
-// A build without the servers parses the same options, so that it can explain what it lacks.
-#![cfg_attr(not(feature = "servers"), allow(dead_code, unused_imports, unused_variables))]
+// A build without the coordinator parses the same options, so that it can explain what it lacks.
+#![cfg_attr(not(coordinator), allow(dead_code, unused_imports, unused_variables))]
 
-/// Evaluates an expression that needs the coordinator's or the worker's code. A build without the
-/// feature `servers` yields an error instead.
-macro_rules! with_servers {
+/// Evaluates an expression that needs the coordinator's code. A build for another system than
+/// Linux, or without the feature `servers`, yields an error instead.
+macro_rules! with_coordinator {
+    ($result:expr) => {{
+        #[cfg(coordinator)]
+        let result = $result;
+        #[cfg(not(coordinator))]
+        let result = Err($crate::error::no_coordinator());
+        result
+    }};
+}
+
+/// Evaluates an expression that needs the worker's code. A build without the feature `servers`
+/// yields an error instead.
+macro_rules! with_worker {
     ($result:expr) => {{
         #[cfg(feature = "servers")]
         let result = $result;
@@ -41,7 +53,7 @@ mod task_stream;
 mod terminal;
 mod trace_export;
 mod tracking;
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 mod up;
 
 use args::{Cli, Subcommands, shape};
@@ -61,7 +73,7 @@ use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 const _: () = assert!(
     !matrixai_coordinator::plants::POSSIBLE,
     "the simulator's injected bugs must never be compiled into the product"
@@ -85,6 +97,7 @@ fn main() -> ExitCode {
             text::serve((std::io::stdin().lock(), std::io::stdout().lock()), text_constraints);
         return served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
+    matrixai_platform::console::enable_escape_sequences();
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if args.len() == 1 && std::io::stdout().is_terminal() {
         args.push("next".into());
@@ -128,9 +141,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
     }
     let result = match cli.verb {
         Subcommands::Coordinator(args) => {
-            with_servers!(serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output))
+            with_coordinator!(serve::coordinator::run(&args, cli.tls_ca.as_ref(), cli.output))
         }
-        Subcommands::Worker(args) => with_servers!({
+        Subcommands::Worker(args) => with_worker!({
             let options = serve::GlobalOptions {
                 cluster: (!cli.defaulted.cluster).then(|| cli.cluster.join(",")),
                 key: (!cli.defaulted.key).then_some(cli.key),
@@ -139,7 +152,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
             serve::worker(&args, &options, cli.output)
         }),
         Subcommands::Share(args) => {
-            with_servers!(share::run(&args, cli.tls_ca.as_deref(), cli.output))
+            with_worker!(share::run(&args, cli.tls_ca.as_deref(), cli.output))
         }
         Subcommands::Serve(args) if args.served.here => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
@@ -242,7 +255,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Port(args) => commands::port::run(&context, args).await,
         Subcommands::Stop { jobs } => commands::job::cancel(&context, &jobs, "stopped").await,
         Subcommands::Fetch(args) => commands::fetch::run(&context, &args).await,
-        Subcommands::Up(args) => with_servers!(up::run(args, context.format).await),
+        Subcommands::Up(args) => with_coordinator!(up::run(args, context.format).await),
         Subcommands::Cluster(subcommand) => commands::cluster::run(&context, subcommand).await,
         Subcommands::Admin(subcommand) => commands::admin::run(&context, subcommand).await,
         Subcommands::Account(subcommand) => commands::account::run(&context, subcommand).await,
@@ -274,12 +287,12 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Drill(subcommand) => commands::drill::run(&context, subcommand).await,
         Subcommands::Top { once } => commands::top::run(&context, once).await,
         Subcommands::Resend { envelope } => commands::resend(&context, &envelope).await,
-        Subcommands::Audit(args) => with_servers!(commands::audit::run(&context, args).await),
+        Subcommands::Audit(args) => with_coordinator!(commands::audit::run(&context, args).await),
         Subcommands::Auditor(args) => {
             if args.exit_with_parent {
                 stdin::exit_when_stdin_closes();
             }
-            with_servers!(commands::auditor::run(context, args).await)
+            with_coordinator!(commands::auditor::run(context, args).await)
         }
         Subcommands::Coordinator(_)
         | Subcommands::Worker(_)

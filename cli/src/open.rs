@@ -23,20 +23,17 @@ use gateway::ClientGateway;
 use key_holder::{LocalKeyHolder, ScratchDir};
 use matrixai_client::{Error, Result};
 use matrixai_pages::{Site, security_middleware};
+use matrixai_platform::{
+    browser,
+    signals::{Hangup, StopSignals},
+};
 use serde_json::json;
 use std::{
     fs, io,
     net::{Ipv4Addr, TcpListener},
     path::Path,
-    process::{Command, Stdio},
 };
-use tokio::{
-    runtime::Runtime,
-    signal::unix::{SignalKind, signal},
-};
-
-/// Programs that open a URL in the user's browser on Linux desktops, WSL and macOS.
-const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
+use tokio::runtime::Runtime;
 
 /// Serves the pages until the process is interrupted.
 pub(crate) fn run(
@@ -63,11 +60,7 @@ pub(crate) fn run(
                 .configure(|service| matrixai_pages::routes(service, pages.clone()))
         });
         let server = server.workers(1).disable_signals().listen(listener)?.run();
-        let (mut interrupt, mut terminate, mut hangup) = (
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-            signal(SignalKind::hangup())?,
-        );
+        let mut signals = StopSignals::listen(Hangup::Catch)?;
         let address = gate.address();
         output::show(context.format, &json!({ "address": address }), || {
             format!(
@@ -80,11 +73,7 @@ pub(crate) fn run(
         }
         let handle = server.handle();
         let ended = async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-                _ = hangup.recv() => {}
-            }
+            signals.recv().await;
             handle.stop(false).await;
         };
         tokio::join!(server, ended).0
@@ -102,18 +91,8 @@ fn open_browser(address: &str, file: &Path) -> io::Result<()> {
              content=\"0;url={address}&amp;anew\">"
         ),
     )?;
-    let start = |opener| {
-        Command::new(opener)
-            .arg(file)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .ok()
-    };
-    match OPENERS.into_iter().find_map(start) {
-        Some(mut opener) => drop(std::thread::spawn(move || opener.wait())),
-        None => output::note("No browser was found: paste the address into one."),
+    if !browser::open_file(file) {
+        output::note("No browser was found: paste the address into one.");
     }
     Ok(())
 }

@@ -7,8 +7,12 @@ pub(crate) use table::{is_fitted, set_wide, table, table_by};
 
 use clap::ValueEnum;
 use matrixai_client::format::{short_id, system_name};
+use matrixai_platform::console::OutputFilter;
 use serde_json::Value;
-use std::io::{IsTerminal as _, Write as _};
+use std::{
+    io::{IsTerminal as _, Write},
+    sync::{LazyLock, Mutex, PoisonError},
+};
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -59,9 +63,23 @@ pub(crate) fn hint(text: &str) {
 
 /// Writes bytes to standard output unchanged, such as completion scripts and model files.
 pub(crate) fn raw(bytes: &[u8]) {
-    let mut out = std::io::stdout().lock();
-    // Flush so that someone following a task also sees partial lines.
-    let _ = out.write_all(bytes).and_then(|()| out.flush());
+    static FILTER: LazyLock<Mutex<OutputFilter>> =
+        LazyLock::new(|| OutputFilter::of(&std::io::stdout()).into());
+    write_raw(std::io::stdout().lock(), &FILTER, bytes);
+}
+
+/// Writes bytes to standard error unchanged.
+pub(crate) fn raw_error(bytes: &[u8]) {
+    static FILTER: LazyLock<Mutex<OutputFilter>> =
+        LazyLock::new(|| OutputFilter::of(&std::io::stderr()).into());
+    write_raw(std::io::stderr().lock(), &FILTER, bytes);
+}
+
+/// Writes and flushes, so that someone following a task also sees partial lines. A failed write is
+/// ignored, because the reader may have closed the pipe.
+fn write_raw(mut stream: impl Write, filter: &Mutex<OutputFilter>, bytes: &[u8]) {
+    let bytes = filter.lock().unwrap_or_else(PoisonError::into_inner).apply(bytes);
+    let _ = stream.write_all(&bytes).and_then(|()| stream.flush());
 }
 
 /// Prints `value` as JSON, or the text that `table` renders, depending on the format.

@@ -232,7 +232,10 @@ fn in_house_verdict(job: &v1::Job) -> String {
 /// Names the command that prints the statistics. Only a settled job has a proof.
 fn details_line(job: &v1::Job, proof: Option<&Path>) -> Option<String> {
     let commands = match proof {
-        Some(directory) => format!("matrixai proof show {}", directory.display()),
+        Some(directory) => format!(
+            "matrixai proof show {}",
+            matrixai_platform::console::quote(&directory.display().to_string())
+        ),
         None if JobState::of(job) == JobState::Settled => format!(
             "matrixai proof make DIR --job {} && matrixai proof show DIR",
             short_id(&job.id)

@@ -3,23 +3,24 @@
 mod all_gpus;
 mod block_check;
 mod control;
+#[cfg(coordinator)]
+pub(crate) mod coordinator;
 mod joining;
+mod status;
 
 pub(crate) use joining::GlobalOptions;
 
 use crate::{
-    args::{CoordinatorArgs, CoordinatorCommand, WorkerArgs},
+    args::WorkerArgs,
     keys,
     output::{self, Format},
     stdin::exit_when_stdin_closes,
 };
 use matrixai_client::{Error, ErrorKind, Result};
+use matrixai_platform::daemon;
 use matrixai_transport::settings::ConfigError;
 use matrixai_worker::{Config as WorkerConfig, StoredIdentity};
-use serde_json::json;
-use std::{
-    io, os::unix::process::CommandExt as _, path::PathBuf, process::Command, time::Duration,
-};
+use std::{io, path::PathBuf, time::Duration};
 
 /// The interval between attempts to start the server while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
@@ -30,7 +31,7 @@ const NO_OWNER: &str = "--owner KEYFILE is missing: the machine belongs to no ac
                         one), or that account's id (--owner-account ID)";
 /// A detached worker's log is truncated once it exceeds this size, which is checked at the interval
 /// below.
-const LOG_BYTES_MAX: i64 = 16 << 20;
+const LOG_BYTES_MAX: u64 = 16 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The environment variable that tells a re-executed process to wait for `DISK_FULL_RETRY` before
 /// starting.
@@ -42,78 +43,6 @@ const SCARCE_MEMORY_BYTES: u64 = 2 << 30;
 const FRUGAL_ALLOCATOR: [(&str, &str); 2] =
     [("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
 
-/// Runs a coordinator until it is stopped, or prints its settings or node key.
-pub(crate) fn coordinator(
-    args: &CoordinatorArgs,
-    ca: Option<&PathBuf>,
-    format: Format,
-) -> Result<()> {
-    match &args.verb {
-        Some(CoordinatorCommand::Settings) => {
-            output::raw(matrixai_coordinator::DEFAULTS.as_bytes());
-            return Ok(());
-        }
-        Some(CoordinatorCommand::Key { data }) => {
-            let key = matrixai_coordinator::node_key(data);
-            let key =
-                hex::encode(key.map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?);
-            output::show(format, &json!({ "node_key": key }), || key.clone());
-            return Ok(());
-        }
-        None => {}
-    }
-    let mut flags = args.access.settings();
-    push_path(&mut flags, "tls.cert", args.tls_cert.as_ref());
-    push_path(&mut flags, "tls.key", args.tls_key.as_ref());
-    push_path(&mut flags, "data", args.data.as_ref());
-    push(&mut flags, "listen.grpc", args.grpc.clone());
-    push(&mut flags, "listen.web", args.web.clone());
-    if !args.join.is_empty() {
-        push(&mut flags, "join", Some(args.join.join(",")));
-    }
-    if !args.introduce.is_empty() {
-        push(&mut flags, "introduce", Some(args.introduce.join(",")));
-    }
-    let mut config = coordinator_config(args, &flags, ca)?;
-    config.prints_tokens = args.access.new_cluster.is_some();
-    let purge_delay_ms = matrixai_coordinator::memory::PURGE_DELAY_MS;
-    if let Err(error) = matrixai_coordinator::memory::configure_allocator(purge_delay_ms) {
-        output::note(&format!(
-            "cannot restart with the allocator's settings: {error}; continuing with more memory"
-        ));
-    }
-    if args.exit_with_parent {
-        exit_when_stdin_closes();
-    }
-    delay_after_disk_full();
-    handle_exit(matrixai_coordinator::run(config))
-}
-
-/// Loads a coordinator's settings. Operators export `MATRIXAI_TLS_CA` for their other commands, so a
-/// coordinator that manages its own certificates ignores that variable.
-fn coordinator_config(
-    args: &CoordinatorArgs,
-    flags: &[(&'static str, String)],
-    ca: Option<&PathBuf>,
-) -> Result<matrixai_coordinator::Config> {
-    let (file, mut with_ca) = (args.config.as_deref(), flags.to_vec());
-    push_path(&mut with_ca, "tls.ca", ca);
-    let error = match matrixai_coordinator::Config::load(file, &with_ca) {
-        Ok(config) => return Ok(config),
-        Err(error) => error,
-    };
-    let exported = std::env::var_os("MATRIXAI_TLS_CA").map(PathBuf::from);
-    if exported.is_none() || exported.as_ref() != ca {
-        return Err(config_error(&error));
-    }
-    match matrixai_coordinator::Config::load(file, flags) {
-        Ok(config) if !config.tls.cert.as_os_str().is_empty() => Ok(config),
-        Ok(_) => Err(config_error(&error)
-            .with_hint("; MATRIXAI_TLS_CA sets ca, so unset that variable to run without TLS")),
-        Err(_) => Err(config_error(&error)),
-    }
-}
-
 /// Sleeps before startup if the previous attempt failed on a full disk.
 fn delay_after_disk_full() {
     if std::env::var_os(DISK_FULL_ENV).is_some() {
@@ -122,21 +51,16 @@ fn delay_after_disk_full() {
 }
 
 /// Converts a server's exit into the CLI's result. If the disk was full, the process re-executes
-/// itself until it can start.
+/// itself until it can start, on systems that allow that.
 fn handle_exit<E: std::error::Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
     let Err(error) = run else { return Ok(()) };
     let failure = Error::new(ErrorKind::Local, error.to_string());
-    if !is_disk_full(&error) {
+    if !is_disk_full(&error) || !daemon::CAN_RESTART {
         return Err(failure);
     }
     output::note(&format!("{failure}: waiting until there is free disk space"));
     // The new process does the waiting, because this one no longer reacts to termination signals.
-    // `exec` returns only on failure.
-    let error = Command::new("/proc/self/exe")
-        .args(std::env::args_os().skip(1))
-        .env(DISK_FULL_ENV, "1")
-        .exec();
-    Err(Error::local("restart", error))
+    Err(Error::local("restart", daemon::restart(&[(DISK_FULL_ENV, "1")])))
 }
 
 /// Whether an error or one of its sources is a full disk or an exceeded quota.
@@ -233,16 +157,12 @@ fn save_memory_if_scarce() {
     let unset = FRUGAL_ALLOCATOR.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
     let unset: Vec<_> = unset.collect();
     if unset.is_empty()
-        || !(1..SCARCE_MEMORY_BYTES).contains(&matrixai_telemetry::memory::total_bytes())
+        || !daemon::CAN_RESTART
+        || !(1..SCARCE_MEMORY_BYTES).contains(&matrixai_platform::memory::total_bytes())
     {
         return;
     }
-    let mut args = std::env::args_os();
-    let program_name = args.next().unwrap_or_default();
-    let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(program_name).args(args).envs(unset).exec(),
-        Err(error) => error,
-    };
+    let error = daemon::restart(&unset);
     output::note(&format!("cannot restart with the allocator set to save memory: {error}"));
 }
 
@@ -299,13 +219,10 @@ fn push_path(flags: &mut Vec<(&'static str, String)>, key: &'static str, path: O
 /// Detaches this process from its terminal, and periodically truncates its log because nothing else
 /// rotates it.
 fn detach() {
-    // `setsid` fails harmlessly if the process is already a session leader.
-    rustix::process::setsid().ok();
+    daemon::detach();
     std::thread::spawn(|| {
         loop {
-            if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > LOG_BYTES_MAX) {
-                rustix::fs::ftruncate(io::stderr(), 0).ok();
-            }
+            daemon::truncate_log(LOG_BYTES_MAX);
             std::thread::sleep(LOG_CHECK_INTERVAL);
         }
     });

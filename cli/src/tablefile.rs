@@ -4,8 +4,8 @@
 
 use crate::output;
 use matrixai_client::{Error, Result, training::TableDecoder};
+use matrixai_platform::process::limit_self;
 use matrixai_tables::{JsonRows, TableError, TableText};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use std::{
     io::{self, Read as _, Write as _},
@@ -42,11 +42,11 @@ impl TableDecoder for ChildDecoder {
 /// The child's entry point: reads a file from standard input and writes JSON to standard output.
 pub(crate) fn serve() -> ExitCode {
     let answer = || -> io::Result<Vec<u8>> {
-        limit(Resource::Core, 0)?;
-        limit(Resource::Data, MEMORY_BYTES_MAX)?;
+        limit_self(MEMORY_BYTES_MAX, None)?;
         let mut bytes = Vec::new();
         io::stdin().read_to_end(&mut bytes)?;
-        limit(Resource::Cpu, CPU_SECONDS_BASE + bytes.len() as u64 / BYTES_PER_CPU_SECOND)?;
+        let cpu_s = CPU_SECONDS_BASE + bytes.len() as u64 / BYTES_PER_CPU_SECOND;
+        limit_self(MEMORY_BYTES_MAX, Some(cpu_s))?;
         if std::env::args_os().nth(2).is_some_and(|mode| mode == AS_JSON_ROWS) {
             return Ok(serde_json::to_vec(
                 &JsonRows::of(&bytes).map_err(|fault| fault.to_string()),
@@ -84,10 +84,4 @@ fn decode_in_child<T: DeserializeOwned>(bytes: &[u8], mode: Option<&str>) -> Res
         )
         .to_string())
     }))
-}
-
-/// Lowers a resource limit of this process, unless it is lower already.
-fn limit(resource: Resource, max: u64) -> io::Result<()> {
-    let max = Some(getrlimit(resource).current.map_or(max, |current| current.min(max)));
-    Ok(setrlimit(resource, Rlimit { current: max, maximum: max })?)
 }

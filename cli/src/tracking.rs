@@ -170,7 +170,11 @@ fn append(destination: &mut Option<Destination>, bytes: impl FnOnce() -> Vec<u8>
 fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolved = path.ancestors().find_map(|existing| {
-        Some(fs::canonicalize(existing).ok()?.join(path.strip_prefix(existing).ok()?))
+        Some(
+            matrixai_platform::fs::canonicalize(existing)
+                .ok()?
+                .join(path.strip_prefix(existing).ok()?),
+        )
     });
     resolved.unwrap_or(path)
 }

@@ -3,10 +3,10 @@
 //! Hashing a model takes seconds or minutes, so the watch polls only the files' metadata. It hashes them
 //! once after each change, because a file that was touched or restored still holds the same model.
 
+use matrixai_platform::fs::FileStatus;
 use std::{
     collections::BTreeMap,
     fs,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -27,8 +27,7 @@ const EXTENSIONS: [&str; 4] = ["safetensors", "json", "jinja", "txt"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileStamp {
     paths: Vec<PathBuf>,
-    /// The inode, the length and the change time of each file, in seconds and nanoseconds.
-    files: BTreeMap<PathBuf, (u64, u64, i64, i64)>,
+    files: BTreeMap<PathBuf, FileStatus>,
 }
 
 /// A thread that watches a model's files until this value is dropped.
@@ -49,8 +48,8 @@ impl FileStamp {
     pub(crate) fn of(paths: Vec<PathBuf>) -> Self {
         let mut files = BTreeMap::new();
         for file in paths.iter().flat_map(|path| files_at(path)) {
-            if let Ok(of) = fs::metadata(&file) {
-                files.insert(file, (of.ino(), of.len(), of.ctime(), of.ctime_nsec()));
+            if let Ok(status) = FileStatus::of_path(&file) {
+                files.insert(file, status);
             }
         }
         Self { paths, files }

@@ -11,6 +11,7 @@ use crate::{
 };
 use matrixai_client::{Error, Result};
 use matrixai_infer::Notifier;
+use matrixai_platform::{daemon::pin_inode, fs::FileStatus};
 use matrixai_protocol::sha256;
 use matrixai_server::{
     ModelRegistry, RecordDirectory, Survives, Tenant, TenantDirectory, TenantQueues,
@@ -18,8 +19,7 @@ use matrixai_server::{
 use std::{
     collections::BTreeMap,
     fmt,
-    fs::{self, File, Metadata},
-    os::unix::fs::MetadataExt as _,
+    fs::File,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -50,7 +50,7 @@ pub struct GatewayService {
 struct Current {
     settings: Arc<GatewaySettings>,
     /// The file that was read last. It stays open, so that no later file can get the same inode.
-    file: Option<(File, Metadata)>,
+    file: Option<(Option<File>, FileStatus)>,
     by_name: BTreeMap<String, Arc<Tenant>>,
     by_digest: BTreeMap<String, Arc<Tenant>>,
 }
@@ -115,12 +115,11 @@ impl GatewayService {
     /// key has therefore taken effect when it returns.
     fn current(&self) -> MutexGuard<'_, Current> {
         let (mut current, path) = (lock_of(&self.current), self.directory.settings_path());
-        let identity = |of: &Metadata| (of.ino(), of.len(), of.ctime(), of.ctime_nsec());
-        let known = current.file.as_ref().map(|(_, metadata)| identity(metadata));
-        if fs::metadata(&path).is_ok_and(|metadata| Some(identity(&metadata)) != known)
+        let known = current.file.as_ref().map(|(_, status)| *status);
+        if FileStatus::of_path(&path).is_ok_and(|status| Some(status) != known)
             && let Ok(file) = File::open(&path)
         {
-            current.file = file.metadata().ok().map(|metadata| (file, metadata));
+            current.file = FileStatus::of_file(&file).ok().map(|status| (pin_inode(file), status));
             match GatewayDirectory::new(self.directory.records.path()).existing_settings() {
                 Ok(settings) => self.apply(&mut current, settings),
                 Err(error) => (self.notify)(&format!(

@@ -29,6 +29,7 @@ use matrixai_client::{
     training::InputSummary,
     transfer,
 };
+use matrixai_platform::locks::DirectoryLock;
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{
     array::{BUNDLE_BYTES_MAX, CHUNKS_MAX},
@@ -44,8 +45,7 @@ use matrixai_texts::{FrontendVersion, on_large_stack};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -127,7 +127,7 @@ pub struct Batch {
     pub(crate) entries: Vec<Entry>,
     pub(crate) journal: Journal,
     /// The directory, while this process has locked it.
-    lock: Option<File>,
+    lock: Option<DirectoryLock>,
 }
 
 /// Returns whether a directory holds a batch.
@@ -334,9 +334,9 @@ impl Batch {
         }
         let proof = self.path("proof");
         let lock = fs::create_dir_all(&proof)
-            .and_then(|()| File::open(&proof))
+            .and_then(|()| DirectoryLock::try_acquire(&proof))
             .map_err(|error| self.failed(error))?;
-        lock.try_lock().map_err(|_| {
+        let lock = lock.ok_or_else(|| {
             Error::refused(format!("another process is working on {}", self.directory.display()))
         })?;
         self.lock = Some(lock);

@@ -2,12 +2,10 @@
 
 use matrixai_client::{Error, Result, duration, money::parse_mai, text, v1};
 use matrixai_http::Network;
+use matrixai_platform::fs::permission_bits;
 use matrixai_protocol::access::{SELLERS_MAX, WEIGHT_MAX, is_label, is_portal_url};
 use serde::{Deserialize, Deserializer, de::Error as _};
-use std::{
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const SECRET_BYTES_MAX: u64 = 4_096;
@@ -282,7 +280,8 @@ pub(crate) fn is_secure(url: &ureq::http::Uri) -> bool {
 /// Reads a file that holds one secret.
 pub(crate) fn read_secret(file: &Path) -> Result<String> {
     let secret = text::read(file, SECRET_BYTES_MAX)?;
-    let is_private = file.metadata().is_ok_and(|of| of.permissions().mode() & 0o007 == 0);
+    let is_private =
+        file.metadata().is_ok_and(|of| permission_bits(&of).is_none_or(|bits| bits & 0o007 == 0));
     require(is_private, format!("{} is open to all users: run chmod 600 on it", file.display()))?;
     Ok(secret.trim_end_matches(['\r', '\n']).to_owned())
 }

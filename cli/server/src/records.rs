@@ -1,18 +1,19 @@
 //! A directory of files that survive a crash, which is how a gateway keeps its state.
 
 use matrixai_files::{PRIVATE, Replacement, Survives};
+use matrixai_platform::{
+    daemon::give_to_owner,
+    fs::{create_private_dir_all, no_follow, open},
+};
 use std::{
     fmt,
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 const PARTIAL: &str = ".part";
-/// Root must not follow a link that the directory's owner has planted.
-const NO_FOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
 
 /// A directory that only its owner can read, and that is created by the first write. Names must be
 /// plain file names, and each file must have one writer at a time.
@@ -47,7 +48,7 @@ impl RecordDirectory {
             self.create()?;
             let partial = self.path.join(format!("{name}{PARTIAL}"));
             let replacement = Replacement::through(&self.path.join(name), partial, PRIVATE)?;
-            self.give_to_owner(replacement.file())?;
+            give_to_owner(&self.path, replacement.file())?;
             replacement.commit_bytes(bytes, survives).map(drop)
         };
         self.reported("write", name, write())
@@ -72,7 +73,8 @@ impl RecordDirectory {
     /// # Errors
     /// See [`Self::put`].
     pub fn lock_file(&self, name: &str) -> io::Result<File> {
-        self.reported("open", name, self.open(name, OpenOptions::new().append(true)))
+        // Windows cannot lock a file that is open only for appending.
+        self.reported("open", name, self.open(name, OpenOptions::new().read(true).append(true)))
     }
 
     /// Returns a file's contents, or `None` if it does not exist.
@@ -157,28 +159,15 @@ impl RecordDirectory {
     }
 
     fn create(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.path)
+        create_private_dir_all(&self.path)
     }
 
     /// Opens or creates a file.
     fn open(&self, name: &str, options: &mut OpenOptions) -> io::Result<File> {
         self.create()?;
-        let file = options
-            .create(true)
-            .mode(PRIVATE)
-            .custom_flags(NO_FOLLOW)
-            .open(self.path.join(name))?;
-        self.give_to_owner(&file).map(|()| file)
-    }
-
-    /// Gives a file that root has created to the directory's owner, so that an administrator's command
-    /// does not lock the service out.
-    fn give_to_owner(&self, file: &File) -> io::Result<()> {
-        let directory = fs::metadata(&self.path)?;
-        if directory.uid() != 0 && file.metadata()?.uid() == 0 {
-            fchown(file, Some(directory.uid()), Some(directory.gid()))?;
-        }
-        Ok(())
+        // Root must not follow a link that the directory's owner has planted.
+        let file = open(no_follow(options.create(true)), &self.path.join(name), PRIVATE)?;
+        give_to_owner(&self.path, &file).map(|()| file)
     }
 
     fn reported<T>(&self, action: &str, name: &str, result: io::Result<T>) -> io::Result<T> {

@@ -4,7 +4,7 @@ use super::infer::{MACHINES, ModelMarketArgs};
 use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
 use matrixai_client::{duration, sizes::mebibytes};
 use matrixai_devices::DeviceChoice;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const MODELS: &str = "Models";
 const NETWORK: &str = "Network";
@@ -104,7 +104,9 @@ pub(crate) struct AdapterArg {
 /// Parses `[NAME=]DIRECTORY`. A directory whose path contains `=` can be given with a leading `./`.
 pub(super) fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
     let (name, directory) = match text.split_once('=') {
-        Some((name, directory)) if !text.starts_with(['.', '/']) => (Some(name), directory),
+        Some((name, directory)) if !text.starts_with(['.', '/']) && !Path::new(name).has_root() => {
+            (Some(name), directory)
+        }
         _ => (None, text),
     };
     if name == Some("") || directory.is_empty() {

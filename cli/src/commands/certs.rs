@@ -7,6 +7,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, ErrorKind, Result};
+use matrixai_platform::fs::open;
 use matrixai_transport::{
     Certificates, NodeTlsFiles, TlsFiles,
     authority::{Authority, IssueError, IssuedCertificate},
@@ -16,7 +17,6 @@ use std::{
     fs,
     io::Write as _,
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -140,12 +140,8 @@ fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let failed = |error| Error::local(&action, error);
     let folder = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
     fs::create_dir_all(&folder).map_err(failed)?;
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)
-        .map_err(failed)?;
+    let mut file =
+        open(fs::OpenOptions::new().write(true).create_new(true), path, mode).map_err(failed)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }
 

@@ -10,7 +10,7 @@ use matrixai_client::{
     format::{count, short_id},
     rpc::{channel, refused},
 };
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 use matrixai_coordinator::certification::verify_equivocation;
 use matrixai_proto::{
     envelope,
@@ -29,19 +29,23 @@ const DOWN_AFTER_MS: u64 = 3_000;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Result<()> {
     match subcommand {
-        ClusterCommand::Init(args) => with_servers!(super::cluster_init::run(context, *args).await),
+        ClusterCommand::Init(args) => {
+            with_coordinator!(super::cluster_init::run(context, *args).await)
+        }
         ClusterCommand::Invite(args) => {
-            with_servers!(super::join_tokens::invite(context, &args).await)
+            with_coordinator!(super::join_tokens::invite(context, &args).await)
         }
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Economy { reference } => super::economy::show(context, reference).await,
-        ClusterCommand::Backup(args) => with_servers!(super::backup::save(context, args).await),
-        ClusterCommand::Restore(args) => with_servers!(super::backup::restore(context, args).await),
+        ClusterCommand::Backup(args) => with_coordinator!(super::backup::save(context, args).await),
+        ClusterCommand::Restore(args) => {
+            with_coordinator!(super::backup::restore(context, args).await)
+        }
         ClusterCommand::Snapshot(SnapshotCommand::Inspect { file }) if file.is_dir() => {
-            with_servers!(super::backup::inspect(context, &file).await)
+            with_coordinator!(super::backup::inspect(context, &file).await)
         }
         ClusterCommand::Snapshot(subcommand) => {
-            with_servers!(super::snapshot::run(context, subcommand).await)
+            with_coordinator!(super::snapshot::run(context, subcommand).await)
         }
         ClusterCommand::Add { node } => {
             let v1::GenesisNode { key, grpc, web, .. } = parse_node(0, &node)?;
@@ -54,7 +58,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
             admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await
         }
         ClusterCommand::Replace(ReplaceArgs { node, data: Some(data), .. }) => {
-            with_servers!(super::join_tokens::replace(context, &data, node).await)
+            with_coordinator!(super::join_tokens::replace(context, &data, node).await)
         }
         ClusterCommand::Replace(ReplaceArgs { node, new, data: None }) => {
             let new = parse_node(0, &new.unwrap_or_default())?;
@@ -66,9 +70,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
         }
         ClusterCommand::TransferLeader { node } => transfer_leader(context, node).await,
         ClusterCommand::Evidence { out } => {
-            with_servers!(super::recovery::save_evidence(context, &out).await)
+            with_coordinator!(super::recovery::save_evidence(context, &out).await)
         }
-        ClusterCommand::Recover(args) => with_servers!(super::recovery::recover(context, &args)),
+        ClusterCommand::Recover(args) => {
+            with_coordinator!(super::recovery::recover(context, &args))
+        }
         ClusterCommand::Watch { from } => watch(context, from).await,
     }
 }
@@ -247,7 +253,7 @@ async fn status(context: &CliContext) -> Result<()> {
 }
 
 /// Whether the queried coordinator holds a valid proof that a member has signed two entries for one position.
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 fn has_equivocated(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
     status
         .equivocations
@@ -255,8 +261,8 @@ fn has_equivocated(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
         .any(|proof| proof.key == node.key && verify_equivocation(proof).is_ok())
 }
 
-/// A client-only build cannot verify a proof, and an unverified one must not accuse anybody.
-#[cfg(not(feature = "servers"))]
+/// A build without the coordinator cannot verify a proof, and an unverified one must not accuse anybody.
+#[cfg(not(coordinator))]
 fn has_equivocated(_: &v1::GetStatusReply, _: &v1::NodeStatus) -> bool {
     false
 }
@@ -267,8 +273,8 @@ fn tolerance_text(status: &v1::GetStatusReply) -> String {
         "The ledger tolerates {}.\n",
         count(status.tolerates.into(), "dishonest coordinator")
     );
-    if cfg!(not(feature = "servers")) && !status.equivocations.is_empty() {
-        text.push_str("The coordinator claims to have evidence of a lie, which only a full build can verify.\n");
+    if cfg!(not(coordinator)) && !status.equivocations.is_empty() {
+        text.push_str("The coordinator claims to have evidence of a lie, which only a full build on Linux can verify.\n");
     }
     for node in &status.nodes {
         if has_equivocated(status, node) {

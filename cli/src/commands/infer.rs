@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     };
     let (verdict, on_market) = if args.here {
         let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
-        let free = Some(matrixai_telemetry::memory::free_bytes()).filter(|free| *free > 0);
+        let free = Some(matrixai_platform::memory::free_bytes()).filter(|free| *free > 0);
         let runs_on_gpu = source.shape().gpu_support() != GpuSupport::None;
         let choice = resources::device_for(("run", runs_on_gpu), args.device);
         let processor = resources::on_device(choice, |device| {
@@ -216,7 +216,8 @@ pub(crate) fn open(
             .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
     }
     let source = InferenceSource::open(model, args.revision.as_deref(), reader)?;
-    let absolute = Path::new(model).canonicalize().map(|path| path.display().to_string());
+    let absolute =
+        matrixai_platform::fs::canonicalize(model).map(|path| path.display().to_string());
     let settings = BatchSettings {
         name: default_name(Path::new(model)),
         source: absolute.unwrap_or_else(|_| model.clone()),

@@ -44,7 +44,8 @@ pub(crate) async fn run(context: &CliContext) -> Result<()> {
         Err(error) => return Err(error),
         Ok(client) => match account(context, &client).await {
             Some(account) => {
-                let (cluster, key) = (context.cluster.join(","), context.key.display());
+                let (cluster, key) = (context.cluster.join(","), context.key.display().to_string());
+                let key = matrixai_platform::console::quote(&key);
                 let join = format!(
                     "matrixai worker --join {cluster} --data mine --owner {key} --programs owner"
                 );
@@ -133,8 +134,10 @@ fn no_account(key: &str) -> Vec<String> {
         format!("The cluster answers, and the key file {key} has no account there yet."),
         "  matrixai account new                   opens an account, creating the key file"
             .to_owned(),
-        "  export MATRIXAI_KEY=FILE               selects the key of an existing account"
-            .to_owned(),
+        format!(
+            "  {:<39}selects the key of an existing account",
+            matrixai_platform::console::set_variable_command("MATRIXAI_KEY", "FILE")
+        ),
     ]
 }
 

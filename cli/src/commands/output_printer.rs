@@ -3,7 +3,6 @@
 use crate::output::{self, Format};
 use matrixai_client::{Result, array::TaskStream};
 use serde_json::{Value, json};
-use std::io::Write as _;
 
 /// Which of a task's output streams is read, and where it is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +33,7 @@ impl OutputStream {
         if self != Self::Stderr {
             return output::raw(bytes_written);
         }
-        let mut error = std::io::stderr().lock();
-        // A failed write is ignored, because the reader may have closed the pipe.
-        let _ = error.write_all(bytes_written).and_then(|()| error.flush());
+        output::raw_error(bytes_written);
     }
 }
 

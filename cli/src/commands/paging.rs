@@ -4,7 +4,8 @@
 //! too, and the JSON form of most lists is an array without a place for it.
 
 use crate::output;
-use matrixai_client::{Client, Error, Result, ask, format::command_line};
+use matrixai_client::{Client, Error, Result, ask};
+use matrixai_platform::console::quote;
 use matrixai_proto::v1;
 
 /// Decodes the option `--cursor` of a list whose cursors come straight from a coordinator.
@@ -52,10 +53,10 @@ fn with_cursor(args: impl IntoIterator<Item = String>, cursor: &str) -> String {
         if word == "--cursor" {
             args.next();
         } else if word != "--" && !word.starts_with("--cursor=") {
-            words.push(word);
+            words.push(quote(&word).into_owned());
         }
     }
-    format!("{} --cursor {cursor}", command_line(&words))
+    format!("{} --cursor {cursor}", words.join(" "))
 }
 
 #[cfg(test)]

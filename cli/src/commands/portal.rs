@@ -3,6 +3,7 @@
 use super::CliContext;
 use crate::{args::PortalCommand, output, stdin};
 use matrixai_client::{Error, Result, format::count};
+use matrixai_platform::signals::{Hangup, StopSignals};
 use matrixai_portal::{
     Portal, Settings,
     people::{self, Erased, Membership, MembershipStatus, Person, Readmission},
@@ -10,7 +11,6 @@ use matrixai_portal::{
 use matrixai_protocol::calendar::format_utc;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) async fn run(context: &CliContext, subcommand: PortalCommand) -> Result<()> {
     match subcommand {
@@ -55,9 +55,8 @@ async fn serve(context: &CliContext, settings: &Settings) -> Result<()> {
     let log = Arc::new(|text: &str| output::note(&output::one_line(text)));
     let portal = Portal::start(settings, context.client().await?, log).await?;
     // The signals are caught before the address is printed, so that a script may send them at once.
-    let catch = |kind| signal(kind).map_err(|error| Error::local("catch signals", error));
-    let (mut interrupt, mut terminate) =
-        (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    let mut signals =
+        StopSignals::listen(Hangup::Leave).map_err(|error| Error::local("catch signals", error))?;
     let (url, address) = (&portal.url, portal.address.to_string());
     output::show(context.format, &json!({ "url": url, "address": address }), || {
         format!(
@@ -65,10 +64,7 @@ async fn serve(context: &CliContext, settings: &Settings) -> Result<()> {
         )
     });
     let stop = async {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signals.recv().await;
     };
     portal.run(stop).await
 }

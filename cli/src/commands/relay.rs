@@ -11,7 +11,6 @@ use matrixai_proto::{
 use matrixai_streams::{BYTES_PER_MBIT, Relay, RelayGrant, RelaySettings};
 use matrixai_transport::{WebCertificate, is_loopback};
 use prost::Message as _;
-use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 use std::{net::TcpListener, num::NonZeroU32, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -41,7 +40,7 @@ pub(crate) async fn run(context: &CliContext, args: RelayArgs) -> Result<()> {
     let failed = |error| Error::local(&format!("listen on {}", args.listen), error);
     let listener = TcpListener::bind(args.listen).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let files = matrixai_platform::process::open_files_max().unwrap_or(u64::MAX);
     let bytes_per_s = NonZeroU32::new(args.account_mbit_per_s * BYTES_PER_MBIT);
     let settings = RelaySettings {
         listener,

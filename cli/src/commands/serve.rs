@@ -9,18 +9,20 @@ use crate::{
 use actix_web::{dev::Server, rt::System};
 use indicatif::HumanBytes;
 use matrixai_client::{Error, Result};
+use matrixai_platform::{
+    dirs,
+    fs::create_private_dir_all,
+    signals::{Hangup, StopSignals},
+};
 use matrixai_server::{BatchStore, ServerError, ServerSettings};
 use serde_json::json;
 use std::{
-    env,
-    fs::{self, DirBuilder},
+    fs,
     future::pending,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
-    os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
 };
-use tokio::signal::unix::{SignalKind, signal};
 
 const API_KEY_BYTES_MAX: usize = 1024;
 
@@ -125,15 +127,13 @@ pub(super) fn run_server(
         let failed = |error: io::Error| Error::local("serve the models", error);
         // The signals are caught before the address is printed, so that a script may send them as
         // soon as it has read that line.
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        let mut signals = StopSignals::listen(Hangup::Leave).map_err(failed)?;
         let server = start().map_err(|error| Error::local("start the server", error))?;
         output::hint("Ctrl-C stops the server.");
         let (handle, mut running) = (server.handle(), actix_web::rt::spawn(server));
         let verdict = tokio::select! {
             ended = &mut running => return ended.map_err(io::Error::other).flatten().map_err(failed),
-            _ = interrupt.recv() => Ok(()),
-            _ = terminate.recv() => Ok(()),
+            _ = signals.recv() => Ok(()),
             error = failure => Err(error),
         };
         // After a failure, the requests that it has failed still get their error responses.
@@ -145,11 +145,9 @@ pub(super) fn run_server(
 /// Writes a batch's result file to a private directory. The results may have cost money, and the
 /// server stops without warning when its budget is spent.
 fn save_batch_results(name: &str, content: &[u8]) -> io::Result<PathBuf> {
-    let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let state = named.or_else(|| Some(env::home_dir()?.join(".local/state")));
-    let state = state.ok_or_else(|| io::Error::other("the user has no home directory"))?;
-    let directory = state.join("matrixai/batches");
-    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    let state = dirs::state().ok_or_else(|| io::Error::other("the user has no home directory"))?;
+    let directory = state.join("matrixai").join("batches");
+    create_private_dir_all(&directory)?;
     let path = directory.join(name);
     fs::write(&path, content).map(|()| path)
 }

@@ -19,19 +19,20 @@ use escape::EscapeFilter;
 use matrixai_client::{
     Error, JobState, Result, array::refuse_model_job, format::short_id, ids::IdKind,
 };
+use matrixai_platform::{
+    console::{self, AsyncOutput, OutputFilter, RawMode},
+    signals::{Hangup, Stop, StopSignals},
+};
 use matrixai_proto::v1;
 use matrixai_ssh::{SessionProgram, SshClient};
 use serde_json::json;
 use std::{
     ffi::OsStr,
-    io::{self, IsTerminal as _, Read as _},
-    os::unix::ffi::OsStringExt as _,
+    io::{self, IsTerminal as _},
     process::ExitCode,
 };
-use terminal::RawMode;
 use tokio::{
     io::{AsyncWriteExt as _, BufReader, copy_buf, split, stderr, stdout},
-    signal::unix::{SignalKind, signal},
     sync::{mpsc, oneshot},
 };
 
@@ -67,7 +68,8 @@ pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode>
         effective::refuse_forwarding(&short_id(&job.id)).await?;
         return proxy(task, &job).await.map(|()| ExitCode::SUCCESS);
     }
-    let command = (!args.command.is_empty()).then(|| args.command.join(OsStr::new(" ")).into_vec());
+    let command =
+        (!args.command.is_empty()).then(|| args.command.join(OsStr::new(" ")).into_encoded_bytes());
     let has_terminal = args.tty || command.is_none() && io::stdin().is_terminal();
     let program = command.map_or(SessionProgram::Shell, SessionProgram::Command);
     attach(task, &job, program, has_terminal).await.map(ExitCode::from)
@@ -145,8 +147,12 @@ async fn run_session(
     let (on_escape, escaped) = oneshot::channel();
     // Piped input is data, in which the escape sequence may occur by chance.
     let input = read_input((has_terminal && io::stdin().is_terminal()).then_some(on_escape));
+    let outputs = (
+        AsyncOutput::new(stdout(), OutputFilter::of(&io::stdout())),
+        AsyncOutput::new(stderr(), OutputFilter::of(&io::stderr())),
+    );
     let status = tokio::select! {
-        status = client.run(program, terminal, input, (stdout(), stderr())) => status,
+        status = client.run(program, terminal, input, outputs) => status,
         Ok(()) = escaped => Ok(Some(ESCAPED)),
         number = interrupted => Ok(Some((SIGNALLED + number).into())),
         never = expiry::warn_before_the_end(&cluster, job), if has_terminal => match never {},
@@ -251,19 +257,15 @@ async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
     driver.close().await
 }
 
-/// Returns a future that gives the number of the first signal that asks this process to end.
+/// Returns a future that gives the POSIX number of the first signal that asks this process to end.
 pub(super) fn termination_signal() -> Result<impl Future<Output = u8>> {
-    let listen = |kind| signal(kind).map_err(|error| Error::local("listen for signals", error));
-    let (mut hangup, mut interrupt, mut terminate) = (
-        listen(SignalKind::hangup())?,
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
+    let mut signals = StopSignals::listen(Hangup::Catch)
+        .map_err(|error| Error::local("listen for signals", error))?;
     Ok(async move {
-        tokio::select! {
-            _ = hangup.recv() => 1,
-            _ = interrupt.recv() => 2,
-            _ = terminate.recv() => 15,
+        match signals.recv().await {
+            Stop::Hangup => 1,
+            Stop::Interrupt => 2,
+            Stop::Terminate => 15,
         }
     })
 }
@@ -275,7 +277,7 @@ fn read_input(on_escape: Option<oneshot::Sender<()>>) -> mpsc::Receiver<Vec<u8>>
     std::thread::spawn(move || {
         let (mut buffer, mut escape) = (vec![0; READ_BYTES], EscapeFilter::default());
         loop {
-            let chunk = match io::stdin().read(&mut buffer) {
+            let chunk = match console::read_input(&mut buffer) {
                 Ok(count @ 1..) if on_escape.is_some() => escape.filter(&buffer[..count]),
                 Ok(count @ 1..) => Some(buffer[..count].to_vec()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

@@ -4,7 +4,7 @@ use super::{CliContext, block::receipt};
 use crate::{args::VerifyArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, money::parse_mai, proof};
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -15,11 +15,11 @@ pub(super) const EVIDENCE_FIELD: &str = "equivocation";
 pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
     let file = proof::read_receipt_file(&args.file)?;
     let (cluster_id, mut value, mut text) = match file["contradiction"].as_str() {
-        Some(proof) => with_servers!(verify_contradiction(proof).map_err(|reason| {
+        Some(proof) => with_coordinator!(verify_contradiction(proof).map_err(|reason| {
             Error::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
         }))?,
         None if file.get(EVIDENCE_FIELD).is_some() => {
-            with_servers!(super::recovery::verify(&file))?
+            with_coordinator!(super::recovery::verify(&file))?
         }
         None => receipt::verify(&file)?,
     };
@@ -52,7 +52,7 @@ fn is_in_house(receipt: &Value) -> bool {
     receipt["in_house"] == true || receipt["state"] == "settled" && held == Some(0)
 }
 
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 fn verify_contradiction(proof: &str) -> std::result::Result<([u8; 32], Value, String), String> {
     let proof = STANDARD
         .decode(proof)

@@ -3,17 +3,14 @@
 
 use crate::output;
 use matrixai_client::{Error, Result};
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use matrixai_platform::console::Terminal;
 use std::{
     env::{self, VarError},
-    fs::File,
-    io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _},
+    io::{self, IsTerminal as _},
     path::Path,
 };
 
 const VARIABLE: &str = "MATRIXAI_PASSWORD";
-/// The maximum length of a line that a terminal accepts.
-const TYPED_BYTES_MAX: u64 = 4_096;
 
 /// Gets the password of an existing key file.
 pub(super) fn of(file: &Path) -> Result<String> {
@@ -42,27 +39,16 @@ fn from_env() -> Result<Option<String>> {
     }
 }
 
-/// Prompts on `/dev/tty`, because standard input may carry a subcommand's data.
+/// Prompts on the terminal itself, because standard input may carry a subcommand's data.
 fn prompt_password(file: &Path, question: &str) -> Result<String> {
-    let Some(terminal) = File::open("/dev/tty").ok().filter(|_| io::stderr().is_terminal()) else {
+    let Some(terminal) = Terminal::open().filter(|_| io::stderr().is_terminal()) else {
         let reason = format!(
             "{} needs a password, and there is no terminal to ask: set {VARIABLE}",
             file.display()
         );
         return Err(Error::usage(reason).named("no_password"));
     };
-    read_without_echo(&terminal, question).map_err(|error| Error::local("read the password", error))
-}
-
-fn read_without_echo(terminal: &File, question: &str) -> io::Result<String> {
-    let before = tcgetattr(terminal)?;
-    let mut quiet = before.clone();
-    quiet.local_modes.remove(LocalModes::ECHO);
-    quiet.local_modes.insert(LocalModes::ECHONL);
-    tcsetattr(terminal, OptionalActions::Now, &quiet)?;
-    output::prompt(question);
-    let mut line = String::new();
-    let read = BufReader::new(terminal.take(TYPED_BYTES_MAX)).read_line(&mut line);
-    tcsetattr(terminal, OptionalActions::Now, &before)?;
-    read.map(|_| line.trim_end_matches(['\r', '\n']).to_owned())
+    terminal
+        .read_password(|| output::prompt(question))
+        .map_err(|error| Error::local("read the password", error))
 }

@@ -275,7 +275,10 @@ pub(crate) async fn save_results(
         }
         false => line(
             "Next",
-            &format!("matrixai predict {:?} FILE.csv", directory.join("model.safetensors")),
+            &format!(
+                "matrixai predict {} FILE.csv",
+                matrixai_platform::console::quote_path(&directory.join("model.safetensors"))
+            ),
         ),
     };
     context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {

@@ -163,12 +163,9 @@ fn check_disk(directory: &Path, language: &LanguageSpec, options: &LanguageOptio
     let disk = directory
         .ancestors()
         .chain([Path::new(".")])
-        .find_map(|path| rustix::fs::statvfs(path).ok());
+        .find_map(|path| matrixai_platform::fs::disk_space(path).ok());
     // Some file systems report no size at all.
-    match disk
-        .filter(|disk| disk.f_blocks > 0)
-        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-    {
+    match disk.filter(|disk| disk.total > 0).map(|disk| disk.free) {
         Some(free) if free < needed => {
             let reason = format!("the result needs {needed} bytes, and only {free} are free");
             Err(Error::local(&format!("write {}", directory.display()), reason)

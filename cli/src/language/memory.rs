@@ -11,7 +11,7 @@ pub(super) fn fits(bytes: u64) -> bool {
 /// Fails early if `bytes` exceeds the free memory, rather than being killed by the OOM killer
 /// later. `advice` tells the user how to reduce memory use.
 pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
-    match matrixai_telemetry::memory::free_bytes() {
+    match matrixai_platform::memory::free_bytes() {
         // A value of zero means that the operating system does not report free memory.
         free if free == 0 || bytes <= free => Ok(()),
         free => {

@@ -174,7 +174,7 @@ fn load_decoder(args: &ModelOptions, reader: &InputReader) -> Result<(ServedMode
     saved.report_unapplied_settings(reader);
     let weight_bytes = resources::check_weights_fit(&saved)?;
     // A value of zero means that the operating system does not report free memory.
-    let spare_bytes = match matrixai_telemetry::memory::free_bytes() {
+    let spare_bytes = match matrixai_platform::memory::free_bytes() {
         0 => u64::MAX,
         free => free.saturating_sub(weight_bytes),
     };

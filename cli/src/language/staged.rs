@@ -36,7 +36,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{language::LanguageSpec, money::rounded, spec::TRAINING_OPTIONS_QUERY};
 use serde_json::json;
-use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path};
+use std::path::Path;
 use tokio::{runtime::Handle, task::block_in_place};
 
 /// The operations of a training token over those of a forward pass. A stage runs the forward pass
@@ -265,9 +265,12 @@ fn save_or_rescue(
     save: impl Fn(&Path) -> Result<LocalOutcome>,
 ) -> Result<LocalOutcome> {
     save(directory).or_else(|error| {
-        let private = Permissions::from_mode(0o700);
-        let spare = tempfile::Builder::new().prefix("matrixai-").permissions(private).tempdir();
-        let rescued = spare.ok().and_then(|spare| Some((save(spare.path()).ok()?, spare.keep())));
+        let rescued = matrixai_client::transfer::random().ok().and_then(|name| {
+            let spare = std::env::temp_dir().join(format!("matrixai-{}", hex::encode(&name[..8])));
+            matrixai_platform::fs::create_private_dir(&spare).ok()?;
+            let outcome = save(&spare).inspect_err(|_| drop(std::fs::remove_dir_all(&spare)));
+            Some((outcome.ok()?, spare))
+        });
         let Some((outcome, path)) = rescued else { return Err(error) };
         let hint = format!("; the adapter is saved in {} instead", path.display());
         Ok(LocalOutcome { verdict: Err(error.with_hint(hint)), ..outcome })
@@ -280,6 +283,7 @@ async fn add_proof(outcome: &mut LocalOutcome, buyer: &Buyer) {
     let Some(directory) = outcome.value["model_path"].as_str().map(str::to_owned) else { return };
     let saved = save_training_records(&buyer.client, Path::new(&directory)).await;
     outcome.value["has_proof"] = json!(saved.is_ok());
+    let directory = matrixai_platform::console::quote(&directory);
     let text = match saved {
         Ok(_) => format!("`matrixai proof verify {directory}` checks the training"),
         Err(error) => {

@@ -15,10 +15,10 @@ use matrixai_pages::{
     AgentError, AnswerEvent, AnswerSummary, ArrayRequest, CheckpointFit, JobPlan, LocalAgent,
     PredictedTable, PredictionRequest, PromptRequest, TrainingRequest,
 };
+use matrixai_platform::fs::create_private_dir;
 use matrixai_proto::{envelope::Signer, v1};
 use std::{
     fs,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf, absolute},
     sync::{Arc, OnceLock},
 };
@@ -33,8 +33,7 @@ pub(super) struct ScratchDir(pub(super) PathBuf);
 impl ScratchDir {
     pub(super) fn new() -> Result<Self> {
         let folder = std::env::temp_dir().join(format!("matrixai-open-{}", hex::encode(random()?)));
-        let created =
-            fs::DirBuilder::new().mode(0o700).create(&folder).and_then(|()| absolute(&folder));
+        let created = create_private_dir(&folder).and_then(|()| absolute(&folder));
         created
             .map(Self)
             .map_err(|error| Error::local(&format!("create {}", folder.display()), error))

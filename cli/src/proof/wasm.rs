@@ -12,7 +12,7 @@ use matrixai_client::{
     disputes::{Challenge, SearchRank, is_defender},
     proof::{
         CheckFinding, RecordKind, ReplayDepth, SignedRecord, TrustAnchor, Verification, disputable,
-        unproven,
+        result_paths, unproven,
     },
 };
 use matrixai_proto::{
@@ -83,7 +83,7 @@ impl WasmReceipt<'_> {
         for report in &record.reports {
             for task in self.tasks(&record, report)? {
                 tasks += 1;
-                for (path, part) in result_files(&task)? {
+                for (path, part) in result_files(self.0, &task)? {
                     match part.artifacts.first() {
                         Some(hash) => self.write(&path, &client.download_part(hash).await?)?,
                         None => self.write(&path, part.inline)?,
@@ -131,7 +131,7 @@ impl WasmReceipt<'_> {
         let (mut paths, mut fuel, mut position) = (BTreeSet::new(), 0u64, 0);
         for report in &record.reports {
             for task in self.tasks(&record, report)? {
-                for (path, part) in result_files(&task)? {
+                for (path, part) in result_files(self.0, &task)? {
                     if !part.has_contents(&self.read(&path)?) {
                         return Err(unproven(format!(
                             "`{}` differs from its machine's record",
@@ -323,7 +323,10 @@ fn replay(
 }
 
 /// Returns the saved outputs of a task with their paths in the receipt.
-fn result_files(task: &v1::TaskRecord) -> Result<Vec<(PathBuf, ResultPart<'_>)>> {
+fn result_files<'a>(
+    receipt: &Path,
+    task: &'a v1::TaskRecord,
+) -> Result<Vec<(PathBuf, ResultPart<'a>)>> {
     let mut files: Vec<&v1::OutputFile> = task.outputs.iter().collect();
     files.sort_by_key(|file| &file.path);
     if files.iter().any(|file| file.problem.is_empty() && !is_contained_path(&file.path)) {
@@ -334,7 +337,10 @@ fn result_files(task: &v1::TaskRecord) -> Result<Vec<(PathBuf, ResultPart<'_>)>>
     let names = ["stdout", "stderr"].map(|name| Some(name.to_owned())).into_iter().chain(files);
     let directory = Path::new(RESULTS).join(task_index(task).to_string());
     let parts = names.zip(TaskResult::of(task, true).parts);
-    Ok(parts.filter_map(|(name, part)| Some((directory.join(name?), part))).collect())
+    let (names, parts): (Vec<_>, Vec<_>) =
+        parts.filter_map(|(name, part)| Some((name?, part))).unzip();
+    let names = result_paths(&receipt.join(&directory), &names);
+    Ok(names.iter().map(|name| directory.join(name)).zip(parts).collect())
 }
 
 fn artifact_path(hash: &[u8]) -> PathBuf {

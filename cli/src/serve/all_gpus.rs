@@ -7,14 +7,15 @@ use directories::Assignments;
 use futures::future::try_join_all;
 use matrixai_client::{Error, Result};
 use matrixai_devices::visible_gpus;
+use matrixai_platform::{
+    daemon,
+    process::request_stop,
+    signals::{Hangup, StopSignals},
+};
 use matrixai_worker::{Config, config::WorkerDevice};
-use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use std::{env, io, process::Stdio};
-use tokio::{
-    process::Command,
-    signal::unix::{SignalKind, signal},
-};
+use tokio::process::Command;
 
 /// The environment variable that gives a child its [`Member`] as JSON.
 const MEMBER_ENV: &str = "MATRIXAI_WORKER_OF_GPU";
@@ -104,22 +105,21 @@ pub(super) fn supervise(members: &[Member]) -> Result<()> {
 }
 
 async fn run_all(members: &[Member]) -> io::Result<()> {
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut signals = StopSignals::listen(Hangup::Leave)?;
     let (mut children, mut pipes) = (Vec::new(), Vec::new());
     for member in members {
-        let mut child = Command::new(env::current_exe()?)
+        let mut command = Command::new(env::current_exe()?);
+        // A worker takes a second signal as an order to exit at once, so Ctrl-C must not reach it.
+        daemon::shield_from_ctrl_c(command.as_std_mut());
+        let mut child = command
             .args(env::args_os().skip(1))
             .env(MEMBER_ENV, serde_json::to_string(member)?)
             .stdin(Stdio::piped())
-            // A worker takes a second signal as an order to exit at once, so Ctrl-C must not reach it.
-            .process_group(0)
             .spawn()?;
         pipes.push(child.stdin.take());
         children.push(child);
     }
-    let pids: Vec<_> =
-        children.iter().filter_map(|child| Pid::from_raw(child.id()?.cast_signed())).collect();
+    let pids: Vec<_> = children.iter().filter_map(|child| child.id()).collect();
     let ended = try_join_all(children.iter_mut().zip(members).map(async |(child, member)| {
         let (status, ordinal) = (child.wait().await?, member.ordinal);
         status
@@ -131,12 +131,11 @@ async fn run_all(members: &[Member]) -> io::Result<()> {
     loop {
         tokio::select! {
             ended = &mut ended => return ended.map(drop),
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
+            _ = signals.recv() => {}
         }
         for pid in &pids {
             // A worker may have ended already.
-            kill_process(*pid, Signal::TERM).ok();
+            request_stop(*pid).ok();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Gives a worker access to the coordinators' state machine, so that it can check and write blocks.
 
-use matrixai_coordinator::blocks::{BlockChecker, BlockLoader};
+use matrixai_checker::{BlockChecker, BlockLoader};
 use matrixai_protocol::{Hash, blocks::BlockHeader};
 use matrixai_worker::checking::{ChecksBlock, LoadsBlock};
 

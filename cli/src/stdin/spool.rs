@@ -5,15 +5,14 @@
 //! it would be by a local pipe.
 
 use matrixai_client::{Error, Result, transfer};
+use matrixai_platform::{
+    console,
+    fs::{FileExt as _, PRIVATE, open},
+};
 use matrixai_proto::v1::StandardInput;
-use rustix::event::{PollFd, PollFlags, poll};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, ErrorKind, Read as _},
-    os::{
-        fd::AsFd as _,
-        unix::fs::{FileExt as _, OpenOptionsExt as _},
-    },
     path::PathBuf,
     sync::{Arc, OnceLock, mpsc},
     time::Duration,
@@ -54,14 +53,13 @@ pub(crate) struct Spool {
 impl Spool {
     /// Starts to copy this program's standard input to a temporary file.
     pub(crate) fn of_stdin() -> Result<Self> {
-        let input = io::stdin().as_fd().try_clone_to_owned();
-        input.and_then(|input| Self::start(input.into())).map_err(failed)
+        console::standard_input().and_then(Self::start).map_err(failed)
     }
 
     fn start(input: File) -> io::Result<Self> {
-        let end_wait = match input.metadata()?.is_file() {
+        let end_wait = match console::is_regular_file(&input) {
             true => FILE_END_WAIT,
-            false if super::is_ready(input.as_fd()) => PIPE_END_WAIT,
+            false if console::is_ready(&input) => PIPE_END_WAIT,
             false => Duration::ZERO,
         };
         let ((report, progress), (sent, demand)) =
@@ -161,7 +159,7 @@ fn fill(
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
             {
-                poll(&mut [PollFd::new(&input, PollFlags::IN)], None).ok();
+                console::wait_until_ready(&input);
                 continue;
             }
             Err(error) => return Err(error),
@@ -178,7 +176,8 @@ fn fill(
         };
         stored.and_then(|file| file.write_all_at(&buffer[..count], bytes)).map_err(|error| {
             io::Error::other(format!(
-                "its temporary copy cannot be written ({error}); TMPDIR selects the directory"
+                "its temporary copy cannot be written ({error}); {} selects the directory",
+                console::TEMPORARY_DIRECTORY_VARIABLE
             ))
         })?;
         bytes += count as u64;
@@ -188,8 +187,7 @@ fn fill(
     Ok(())
 }
 
-/// Creates an unlinked file that only this process can access. `/var/tmp` is preferred to `/tmp`,
-/// which is often in memory.
+/// Creates an unlinked file that only this process can access.
 fn temporary_file() -> io::Result<File> {
     let name = format!(
         ".matrixai-stdin-{}",
@@ -200,13 +198,13 @@ fn temporary_file() -> io::Result<File> {
     let create = |folder: PathBuf| {
         let path = folder.join(&name);
         let file =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+            open(OpenOptions::new().read(true).write(true).create_new(true), &path, PRIVATE)?;
         fs::remove_file(path).map(|()| file)
     };
-    match std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()) {
-        Some(folder) => create(folder.into()),
-        None => create("/var/tmp".into()).or_else(|_| create("/tmp".into())),
-    }
+    let none = Err(ErrorKind::NotFound.into());
+    console::spool_directories()
+        .into_iter()
+        .fold(none, |file, folder| file.or_else(|_| create(folder)))
 }
 
 #[cfg(test)]

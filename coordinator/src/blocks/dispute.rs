@@ -1,8 +1,8 @@
 //! Resolves a dispute about a block by comparing the signed statements of its writers and of the
 //! coordinators with a replay of the log from genesis.
 
-use super::signed::SignatureChecker;
 use crate::state_machine::StateMachine;
+use matrixai_checker::SignatureChecker;
 use matrixai_proto::{convert::bytes, v1};
 use matrixai_protocol::blocks::{self, BlockHeader};
 use matrixai_state::{

@@ -27,7 +27,6 @@ use std::{
     io,
     net::{Shutdown, SocketAddr},
     num::NonZeroU32,
-    os::fd::AsFd as _,
     sync::Arc,
     thread::{self, JoinHandle},
     time::Duration,
@@ -174,7 +173,9 @@ async fn admit(
     socket.set_nodelay(true)?;
     // The relay's own handshake runs in a task that has no timeout, and only closing the socket
     // ends it.
-    let same_socket = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
+    let socket = socket.into_std()?;
+    let same_socket = socket.try_clone()?;
+    let socket = TcpStream::from_std(socket)?;
     let established = Arc::new(Notify::new());
     let is_established = established.notified();
     let router = Router { accounts, established: Arc::clone(&established) };

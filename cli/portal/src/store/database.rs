@@ -2,11 +2,11 @@
 
 use crate::lock;
 use matrixai_client::{Error, Result};
+use matrixai_platform::fs::{PRIVATE, create_private_dir_all, open};
 use rusqlite::{Connection, Row, Transaction, TransactionBehavior, types::Type};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
-    fs::{DirBuilder, File, OpenOptions},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    fs::{File, OpenOptions},
     path::Path,
     sync::Mutex,
     time::Duration,
@@ -61,7 +61,7 @@ impl Store {
     /// Opens the database in a directory, and creates both for this user alone if necessary.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let path = directory.join(FILE);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let created = create_private_dir_all(directory);
         // Closing any descriptor of the file would release SQLite's locks, so this one is closed first.
         created
             .and_then(|()| private_file(&path).map(drop))
@@ -155,7 +155,8 @@ impl Store {
 
 /// Opens a file, and creates it with access for this user alone if necessary.
 pub(crate) fn private_file(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+    // Windows cannot lock a file that is open only for appending.
+    open(OpenOptions::new().create(true).read(true).append(true), path, PRIVATE)
 }
 
 fn failed(error: rusqlite::Error) -> Error {

@@ -8,7 +8,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, ask, rpc::refused};
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 use matrixai_coordinator::blocks::{BlockAudit, BlockVerdict};
 use matrixai_proto::v1;
 use prost::Message as _;
@@ -45,7 +45,7 @@ pub(crate) fn write(genesis: &[u8], block: &v1::Block, out: &Path) -> Result<()>
     artifact::write(out, format!("{:#}\n", matrixai_views::sorted(json!(file))).as_bytes())
 }
 
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result<()> {
     let mut audit = read(&args.file)?;
     match &args.export {
@@ -85,7 +85,7 @@ fn open(path: &Path) -> Result<BufReader<File>> {
         .map_err(|error| Error::local(&format!("read {}", path.display()), error))
 }
 
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 fn read(path: &Path) -> Result<BlockAudit> {
     let file = serde_json::from_reader(open(path)?.take(FILE_BYTES_MAX)).ok().and_then(
         |file: Statements| {
@@ -101,7 +101,7 @@ fn read(path: &Path) -> Result<BlockAudit> {
     BlockAudit::new(&genesis, block).map_err(Error::usage)
 }
 
-#[cfg(feature = "servers")]
+#[cfg(coordinator)]
 fn replay_export(audit: &mut BlockAudit, path: &Path) -> Result<()> {
     for (line, number) in open(path)?.lines().zip(1..=audit.through()) {
         let read = line.ok().and_then(|line| serde_json::from_str::<ExportedEntry>(&line).ok());

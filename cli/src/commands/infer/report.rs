@@ -123,7 +123,7 @@ pub(super) fn print(
         };
         lines.extend(market.open_jobs.iter().map(running));
     }
-    let directory = format!("{:?}", out.display().to_string());
+    let directory = matrixai_platform::console::quote_path(out);
     let next = match unanswered {
         0 => format!("matrixai proof verify {directory}"),
         _ if args.here => format!("matrixai infer --out {directory} --here"),

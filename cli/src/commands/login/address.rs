@@ -22,6 +22,8 @@ pub(crate) struct LoginAddress {
 
 impl LoginAddress {
     pub(crate) fn parse(text: &str) -> Result<Self> {
+        // The printed line has single quotation marks, which cmd.exe does not remove.
+        let text = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(text);
         let (addresses, fingerprint) = match text.trim().split_once('#') {
             Some((addresses, digits)) => (addresses, Some(parse_fingerprint(digits)?)),
             None => (text, None),

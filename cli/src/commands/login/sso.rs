@@ -6,6 +6,7 @@
 use crate::{args::LoginArgs, confirm, contexts::ContextStore, keys, output};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_client::{Client, Error, Result, Signer, access};
+use matrixai_platform::browser;
 use matrixai_portal::{
     PortalClient,
     api::{
@@ -14,10 +15,8 @@ use matrixai_portal::{
     },
 };
 use std::{
-    env,
     io::{self, BufRead as _, Read as _},
     net::Ipv4Addr,
-    process::{Command, Stdio},
     time::Duration,
 };
 use tokio::{
@@ -25,8 +24,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// Programs that open a URL in the user's browser on Linux desktops, WSL and macOS.
-const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 const CODE_BYTES_MAX: u64 = 256;
 /// The number of times that a person may type the code of one sign-on.
@@ -49,8 +46,11 @@ pub(super) async fn sign_on(
     (store, context): (&ContextStore, &str),
 ) -> Result<SignedOn> {
     let portal = PortalClient::of(client).await?;
-    let from_browser =
-        if args.no_browser || !has_browser() { None } else { in_browser(&portal).await? };
+    let from_browser = if args.no_browser || !browser::is_available() {
+        None
+    } else {
+        in_browser(&portal).await?
+    };
     let (identity, proof) = match from_browser {
         Some(proof) => (portal.identity(&proof).await?, proof),
         None => by_hand(&portal).await?,
@@ -148,14 +148,6 @@ fn account_id(team: &TeamChoice) -> Option<[u8; 20]> {
     hex::decode(&team.account).ok()?.try_into().ok()
 }
 
-/// Whether a browser on this computer can probably be shown to the user.
-fn has_browser() -> bool {
-    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
-    let has_desktop = cfg!(target_os = "macos")
-        || ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY", "WSL_DISTRO_NAME"].into_iter().any(is_set);
-    has_desktop && !is_set("SSH_CONNECTION")
-}
-
 /// Lets the browser return the code to a port on this computer. Returns `None` if no browser can be started.
 async fn in_browser(portal: &PortalClient) -> Result<Option<SignOnProof>> {
     let failed = |error| Error::local("wait for the browser", error);
@@ -163,21 +155,9 @@ async fn in_browser(portal: &PortalClient) -> Result<Option<SignOnProof>> {
     let started = portal
         .start(Some(format!("http://{}{LOOPBACK_PATH}", listener.local_addr().map_err(failed)?)))
         .await?;
-    let open = |program: String| {
-        Command::new(program)
-            .arg(&started.url)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .ok()
-    };
-    let Some(mut opener) =
-        env::var("BROWSER").into_iter().chain(OPENERS.map(str::to_owned)).find_map(open)
-    else {
+    if !browser::open_url(&started.url) {
         return Ok(None);
-    };
-    std::thread::spawn(move || opener.wait());
+    }
     output::note(&format!(
         "Sign on in your browser. If it does not open, go to this address, or use --no-browser:\n  {}",
         started.url

@@ -4,11 +4,11 @@ use super::wallet::Payer;
 use crate::{args::SendArgs, commands::CliContext, output, stdin};
 use matrixai_chain::Units;
 use matrixai_client::{Error, Result, money::parse_mai};
+use matrixai_platform::signals::{Hangup, StopSignals};
 use matrixai_sender::{Service, Settings, SpendingLimits};
 use matrixai_views::{chain_name, evm_address};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
-use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) async fn run(context: &CliContext, args: SendArgs) -> Result<()> {
     if args.exit_with_parent {
@@ -36,9 +36,8 @@ pub(super) async fn run(context: &CliContext, args: SendArgs) -> Result<()> {
     let log = Arc::new(|text: &str| output::note(&output::one_line(text)));
     let service = Service::start(client, backing, settings, log).await?;
     // The signals are caught before the first line is printed, so that a script may send them at once.
-    let catch = |kind| signal(kind).map_err(|error| Error::local("catch signals", error));
-    let (mut interrupt, mut terminate) =
-        (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    let mut signals =
+        StopSignals::listen(Hangup::Leave).map_err(|error| Error::local("catch signals", error))?;
     let address = service.address.map(|address| address.to_string());
     let value = json!({ "sender": sender, "contract": contract, "address": address });
     output::show(context.format, &value, || {
@@ -49,10 +48,7 @@ pub(super) async fn run(context: &CliContext, args: SendArgs) -> Result<()> {
         )
     });
     let stop = async {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signals.recv().await;
     };
     service.run(stop).await
 }

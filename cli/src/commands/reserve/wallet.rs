@@ -3,11 +3,11 @@
 use crate::{args::PayerArgs, output};
 use matrixai_chain::{Address, BlockTag, ChainKey, ChainNode, Receipt};
 use matrixai_client::{Error, Result};
+use matrixai_platform::fs::{open, permission_bits};
 use matrixai_sender::chain_error;
 use std::{
     fs,
     io::{self, Read as _, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::Path,
     time::Duration,
 };
@@ -46,7 +46,7 @@ pub(super) fn read_wallet(file: &Path) -> Result<ChainKey> {
         return Err(Error::usage(format!("{} is not a wallet file", file.display())));
     }
     let key = ChainKey::read(file).map_err(|error| Error::usage(error.to_string()))?;
-    if metadata.is_some_and(|metadata| metadata.permissions().mode() & 0o077 != 0) {
+    if metadata.as_ref().and_then(permission_bits).is_some_and(|bits| bits & 0o077 != 0) {
         // This is no error, because a guardian's removable drive may have no permissions.
         output::note(&format!(
             "warning: other users can read the wallet {}: run chmod 600 on it",
@@ -67,7 +67,7 @@ pub(super) fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>> {
 /// Writes a new file. An existing one is never replaced, because it may hold a key.
 pub(super) fn create_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let write = || -> io::Result<()> {
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+        let mut file = open(fs::OpenOptions::new().write(true).create_new(true), path, mode)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         matrixai_files::sync_parent(path)

@@ -1,8 +1,9 @@
 //! Prints or installs the `Host` block with which OpenSSH reaches a task (ssh_config(5)).
 
 use super::{effective::EffectiveConfig, install};
-use crate::{commands::CliContext, output, task_stream::RemoteTask};
+use crate::{commands::CliContext, contexts, output, task_stream::RemoteTask};
 use matrixai_client::{Error, Result, format::short_id};
+use matrixai_platform::{dirs, openssh};
 use matrixai_proto::v1;
 use serde_json::json;
 use std::{
@@ -26,6 +27,7 @@ impl HostBlock {
     fn new(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<Self> {
         let (host, host_key) = (host_name(job, task.task), task.host_key().to_openssh());
         let proxy = proxy_command(context, task)?;
+        let known_hosts = known_hosts_settings(task, &host_key)?;
         // The stream is authorised by the account's key, so OpenSSH needs no key of its own, and
         // the machine gets no access to the user's agent or display. `IdentityAgent none` leaves no
         // agent to forward even if an earlier section has `ForwardAgent yes`.
@@ -33,8 +35,7 @@ impl HostBlock {
             "Host {host}
   ProxyCommand {proxy}
   HostKeyAlias matrixai-task
-  KnownHostsCommand /bin/echo matrixai-task {host_key}
-  UserKnownHostsFile /dev/null
+  {known_hosts}
   StrictHostKeyChecking yes
   UpdateHostKeys no
   IdentityAgent none
@@ -90,8 +91,9 @@ pub(super) async fn print(context: &CliContext, task: &RemoteTask, job: &v1::Job
 /// Implements `ssh --install-config JOB`.
 pub(super) async fn install(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<()> {
     let block = HostBlock::new(context, task, job)?;
-    let config = install::user_config()
-        .ok_or_else(|| Error::usage("HOME must be set, because it locates ~/.ssh/config"))?;
+    let config = install::user_config().ok_or_else(|| {
+        Error::usage("HOME (USERPROFILE on Windows) must be set, because it locates ~/.ssh/config")
+    })?;
     let (host, file) = (&block.host, install::install(&config, &block.host, &block.text)?);
     if fs::read(&config).is_ok_and(|own| install::names_host(&String::from_utf8_lossy(&own), host))
     {
@@ -133,21 +135,27 @@ fn proxy_command(context: &CliContext, task: &RemoteTask) -> Result<String> {
     if let Some(authority) = context.dialer.authority_file() {
         words.extend(["--tls-ca".to_owned(), path(authority)?]);
     }
-    let words: Option<Vec<String>> = words.iter().map(|word| quote(word)).collect();
-    let unusable = || Error::usage("a path with a control character cannot be put in ssh's config");
-    Ok(words.ok_or_else(unusable)?.join(" "))
+    let words: Option<Vec<String>> = words.iter().map(|word| openssh::quote(word)).collect();
+    Ok(words.ok_or_else(unusable_path)?.join(" "))
 }
 
-/// Quotes a word for the shell, and escapes OpenSSH's `%` tokens.
-fn quote(word: &str) -> Option<String> {
-    if word.contains(char::is_control) {
-        return None;
+/// Returns the settings that pin the task's host key. Where no command can print the key, it is
+/// written to a file in the user's state directory.
+fn known_hosts_settings(task: &RemoteTask, host_key: &str) -> Result<String> {
+    let entry = format!("matrixai-task {host_key}");
+    if openssh::HAS_ECHO {
+        return Ok(format!("KnownHostsCommand /bin/echo {entry}\n  UserKnownHostsFile /dev/null"));
     }
-    let is_plain =
-        word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:,".contains(&byte));
-    let quoted =
-        if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) };
-    Some(quoted.replace('%', "%%"))
+    let state = dirs::state().ok_or_else(|| Error::usage("the user has no home directory"))?;
+    let name = format!("{}-{}", hex::encode(&task.job), task.task);
+    let file = state.join("matrixai").join("known_hosts").join(name);
+    contexts::replace(&file, &format!("{entry}\n"))?;
+    let word = openssh::quote(&file.display().to_string()).ok_or_else(unusable_path)?;
+    Ok(format!("UserKnownHostsFile {word}"))
+}
+
+fn unusable_path() -> Error {
+    Error::usage("a path with a control character cannot be put in ssh's config")
 }
 
 #[cfg(test)]
@@ -166,12 +174,5 @@ mod tests {
         for name in ["", "*", "a b", "-oProxyCommand", "box\n  LocalCommand id", "é"] {
             assert_eq!(host(name, 0), "ababababab", "{name}");
         }
-    }
-
-    #[test]
-    fn paths_stay_single_words() {
-        assert_eq!(quote("/home/a/key").as_deref(), Some("/home/a/key"));
-        assert_eq!(quote("/it's 5%/$(id)").as_deref(), Some(r"'/it'\''s 5%%/$(id)'"));
-        assert_eq!(quote("a\nb"), None);
     }
 }

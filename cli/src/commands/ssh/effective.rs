@@ -4,15 +4,8 @@
 //! own server never uses a forwarded agent or display, but a machine's owner can run one that does.
 
 use matrixai_client::{Error, Result};
-use std::{
-    env,
-    ffi::OsStr,
-    fs,
-    os::unix::{ffi::OsStrExt as _, process::parent_id},
-    path::Path,
-    process::Stdio,
-    time::Duration,
-};
+use matrixai_platform::openssh;
+use std::{env, ffi::OsStr, path::Path, process::Stdio, time::Duration};
 use tokio::{process::Command, time::timeout};
 
 /// The time limit of `ssh -G`, which runs the commands of `Match exec` and may look up host names.
@@ -31,13 +24,9 @@ impl EffectiveConfig {
     /// Returns the settings of the `ssh` that has started this process as its `ProxyCommand`, or
     /// `None` if another program has.
     async fn of_parent() -> Option<Self> {
-        let process = Path::new("/proc").join(parent_id().to_string());
-        let program = process.join("exe");
         // Any other program might do anything when it is started again.
-        fs::read_link(&program).ok().filter(|path| path.ends_with("ssh"))?;
-        let line = fs::read(process.join("cmdline")).ok()?;
-        let words = line.strip_suffix(b"\0")?.split(|byte| *byte == 0).skip(1);
-        Self::query(&program, &words.map(OsStr::from_bytes).collect::<Vec<_>>()).await
+        let (program, arguments) = openssh::parent_client()?;
+        Self::query(&program, &arguments.iter().map(AsRef::as_ref).collect::<Vec<_>>()).await
     }
 
     async fn query(program: &Path, arguments: &[&OsStr]) -> Option<Self> {
@@ -90,7 +79,10 @@ impl EffectiveConfig {
 
 /// Refuses to be the proxy of an `ssh` that would forward the user's agent or display to `job`.
 pub(super) async fn refuse_forwarding(job: &str) -> Result<()> {
-    let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_set = |name: &str| {
+        name == "SSH_AUTH_SOCK" && openssh::HAS_DEFAULT_AGENT
+            || env::var_os(name).is_some_and(|value| !value.is_empty())
+    };
     let exposure = EffectiveConfig::of_parent().await.and_then(|config| config.exposure(is_set));
     exposure.map_or(Ok(()), |(exposed, setting)| {
         let text = format!(

@@ -3,10 +3,12 @@
 
 use matrixai_client::{Error, Result};
 use matrixai_files::{PRIVATE, Replacement, Survives};
+use matrixai_platform::{
+    dirs,
+    fs::{canonicalize, create_private_dir_all},
+};
 use std::{
-    fs::{self, DirBuilder},
-    io,
-    os::unix::fs::DirBuilderExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -14,8 +16,7 @@ const INCLUDE: &str = "Include ~/.ssh/matrixai/*.conf";
 
 /// Returns the path of the user's configuration file, which may not exist.
 pub(super) fn user_config() -> Option<PathBuf> {
-    let home = std::env::var_os("HOME").filter(|home| !home.is_empty())?;
-    Some(Path::new(&home).join(".ssh/config"))
+    Some(dirs::home()?.join(".ssh").join("config"))
 }
 
 /// Writes the block of `host` beside `config`, replacing an earlier one, and returns its path.
@@ -25,7 +26,7 @@ pub(super) fn user_config() -> Option<PathBuf> {
 pub(super) fn install(config: &Path, host: &str, block: &str) -> Result<PathBuf> {
     let directory = config.with_file_name("matrixai");
     let file = directory.join(format!("{host}.conf"));
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+    let created = create_private_dir_all(&directory);
     created
         .and_then(|()| replace(&file, format!("{block}\n").as_bytes()))
         .map_err(|error| Error::local(&format!("write {}", file.display()), error))?;
@@ -50,7 +51,7 @@ fn include_first(config: &Path) -> io::Result<()> {
     // The file may be a link into a repository of dotfiles, which must stay a link.
     let (config, old) = match fs::symlink_metadata(config) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (config.to_owned(), Vec::new()),
-        _ => (fs::canonicalize(config)?, fs::read(config)?),
+        _ => (canonicalize(config)?, fs::read(config)?),
     };
     let lines = || old.split_inclusive(|byte| *byte == b'\n');
     let mut settings =

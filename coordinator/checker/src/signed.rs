@@ -9,14 +9,14 @@ use prost::Message as _;
 
 /// A signature verifier that caches the public keys that it has seen.
 #[derive(Debug, Default)]
-pub(super) struct SignatureChecker(KnownKeys);
+pub struct SignatureChecker(KnownKeys);
 
 impl SignatureChecker {
     /// Verifies the signature of every envelope in an entry.
     ///
     /// # Errors
     /// Names the first envelope whose signature is invalid.
-    pub(super) fn check(&self, index: u64, entry: &[u8]) -> Result<(), String> {
+    pub fn check(&self, index: u64, entry: &[u8]) -> Result<(), String> {
         let unreadable = |error| format!("entry {index} cannot be decoded: {error}");
         let envelopes = LogEntry::decode(entry).map_err(unreadable)?.envelopes;
         let envelopes =
