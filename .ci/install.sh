@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by .ci/run and .ci/full after environment.sh: installs the programs and Python packages that the gate needs.
+# Sourced by .ci/run, .ci/full and .ci/platforms after environment.sh: installs the programs and Python packages that the gate needs.
 
 venv=$cache/venv
 system_packages=(
@@ -20,13 +20,14 @@ as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
 
+# install_system_packages PACKAGE...: installs those of Debian's packages that are missing.
 install_system_packages() {
     if ! command -v apt-get > /dev/null; then
-        echo "This system has no apt-get. The tests need the equivalents of these Debian packages: ${system_packages[*]}"
+        echo "This system has no apt-get. The tests need the equivalents of these Debian packages: $*"
         return
     fi
     local package missing=() available=()
-    for package in "${system_packages[@]}"; do
+    for package in "$@"; do
         [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2> /dev/null)" = installed ] || missing+=("$package")
     done
     # A package that this release lacks is looked for only once.
@@ -90,9 +91,10 @@ install_everything() {
     # .ci/full has done this before it calls .ci/run.
     [ -n "${MATRIXAI_INSTALLED-}" ] && return
     step "installation"
-    install_system_packages
+    install_system_packages "${system_packages[@]}"
     install_python_packages
     install_from_conda s3 weed seaweedfs
     install_from_conda mail mailpit mailpit
+    install_from_conda workflows actionlint actionlint
     export MATRIXAI_INSTALLED=1
 }

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Builds a wheel that contains both the Python package and the `matrixai` program.
 
-The program is stored as a script of the wheel, so pip installs it into the environment's `bin` directory. The build
-needs Python 3.11 and `readelf`, but no network. It is reproducible for the same binary and `SOURCE_DATE_EPOCH`.
+The program is stored as a script of the wheel, so pip installs it into the environment's `bin` or `Scripts` directory.
+It may be built for another platform than this one. The build needs Python 3.11 and binutils, but no network. It is
+reproducible for the same binary and `SOURCE_DATE_EPOCH`.
 
 The format is specified in PEP 427, and the `manylinux` platform tags in PEP 600.
 """
@@ -27,6 +28,8 @@ PACKAGE = ROOT / "sdk" / "python"
 ARCHITECTURES = {"Advanced Micro Devices X86-64": "x86_64", "AArch64": "aarch64"}
 # The shared libraries that a `manylinux` wheel may expect on every system.
 SYSTEM_LIBRARIES = re.compile(r"lib(c|m|dl|rt|pthread|util|gcc_s)\.so\.\d+|ld-linux-[\w-]+\.so\.\d+")
+# The libraries of MinGW's and Microsoft's compilers, which Windows lacks.
+COMPILER_LIBRARIES = re.compile(r"(lib|vcruntime|msvcp).*", re.IGNORECASE)
 # The oldest glibc 2.x that Rust supports.
 GLIBC_MINOR_MIN = 17
 # A ZIP archive cannot store a time before 1980.
@@ -37,8 +40,19 @@ def output_of(*command: str | Path) -> str:
     return subprocess.run(command, env={**os.environ, "LC_ALL": "C"}, capture_output=True, text=True, check=True).stdout
 
 
+def windows_tag(program: Path) -> str:
+    headers = output_of("x86_64-w64-mingw32-objdump", "--private-headers", program)
+    if "pei-x86-64" not in headers:
+        sys.exit("cannot build a wheel for Windows on another architecture than x86-64")
+    if missing := [name for name in re.findall(r"DLL Name: (.*)", headers) if COMPILER_LIBRARIES.fullmatch(name)]:
+        sys.exit(f"the program needs libraries that Windows lacks: {', '.join(missing)}")
+    return "win_amd64"
+
+
 def platform_tag(program: Path) -> str:
     """Returns the tag of the systems that can run the program, so that pip refuses the wheel on all others."""
+    if program.suffix == ".exe":
+        return windows_tag(program)
     elf = output_of("readelf", "--wide", "--file-header", "--dynamic", "--version-info", program)
     machine = re.findall(r"Machine: +(.*)", elf)[0]
     if machine not in ARCHITECTURES:
@@ -84,11 +98,16 @@ def record_line(name: str, contents: bytes) -> str:
 def build(program: Path, directory: Path, compression: int) -> Path:
     """Writes the wheel into the directory and returns its path."""
     project = tomllib.loads((PACKAGE / "pyproject.toml").read_text())["project"]
-    version = output_of(program, "--version").split()[1]
+    platform = platform_tag(program)
+    if platform.endswith(os.uname().machine):
+        version = output_of(program, "--version").split()[1]
+    else:
+        version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     if version != project["version"]:
         sys.exit(f"the program has version {version}, but the Python package has version {project['version']}")
-    stem, tag = f"{project['name']}-{version}", f"py3-none-{platform_tag(program)}"
-    script, info = f"{stem}.data/scripts/matrixai", f"{stem}.dist-info"
+    stem, tag = f"{project['name']}-{version}", f"py3-none-{platform}"
+    script = f"{stem}.data/scripts/matrixai{'.exe' if platform == 'win_amd64' else ''}"
+    info = f"{stem}.dist-info"
 
     source = PACKAGE / "src"
     paths = sorted([*source.rglob("*.py"), *source.rglob("py.typed")])

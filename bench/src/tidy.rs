@@ -4,6 +4,7 @@
 
 mod circles;
 mod mechanisms;
+mod platforms;
 
 use crate::cargo::cargo;
 use serde_json::Value;
@@ -217,7 +218,8 @@ fn forbidden_edges_are_absent() {
             assert!(!edges[package].contains(*name), "{package} must not depend on {name}");
         }
     }
-    assert!(edges["matrixai-files"].is_empty(), "matrixai-files may use only the standard library");
+    let own = edges["matrixai-platform"].iter().find(|name| name.starts_with("matrixai"));
+    assert_eq!(own, None, "the platform layer lies below all other packages");
     for (package, deps) in &edges {
         assert!(!deps.contains("matrixai-bench"), "{package} imports bench");
         assert!(!deps.contains("aws-lc-rs"), "{package} brings a second crypto library");

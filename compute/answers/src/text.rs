@@ -13,10 +13,10 @@ use std::{
     collections::BTreeMap,
     fmt,
     io::{self, Read, Write},
-    os::{fd::OwnedFd, unix::net::UnixStream},
     path::PathBuf,
-    process::{Child, Command, Stdio},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    process::{Child, ChildStdin, ChildStdout, Stdio},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    thread,
     time::Duration,
 };
 
@@ -63,8 +63,10 @@ pub struct TextProcess {
 
 #[derive(Debug)]
 struct ChildConnection {
-    child: Child,
-    socket: UnixStream,
+    to: ChildStdin,
+    from: ChildStdout,
+    /// Tells [`supervise`] when a call begins and when it ends.
+    calls: mpsc::Sender<()>,
     started: u64,
     is_broken: bool,
 }
@@ -87,17 +89,19 @@ impl TextProcess {
         if let Some(connection) = current.as_ref().filter(|of| !lock(of).is_broken) {
             return Ok(Arc::clone(connection));
         }
-        let (socket, theirs) = UnixStream::pair()?;
-        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        let child = Command::new(&self.program)
+        let mut child = matrixai_platform::process::helper_command(&self.program)
             .arg(TEXT_SUBCOMMAND)
-            .env_clear()
-            .stdin(OwnedFd::from(theirs.try_clone()?))
-            .stdout(OwnedFd::from(theirs))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        let mut connection = ChildConnection { child, socket, started: 0, is_broken: false };
+        let (to, from) =
+            child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        let (calls, observed) = mpsc::channel();
+        thread::Builder::new()
+            .name("text-rules".to_owned())
+            .spawn(move || supervise(child, &observed, REPLY_TIMEOUT))?;
+        let mut connection = ChildConnection { to, from, calls, started: 0, is_broken: false };
         connection
             .call(OPEN, self.vocabulary.into(), self.texts.bytes())
             .map_err(io::Error::other)?;
@@ -127,8 +131,11 @@ impl TextConstraints for TextProcess {
 impl ChildConnection {
     fn call(&mut self, kind: u8, number: u64, payload: &[u8]) -> Result<Vec<u8>, String> {
         let reply = (!self.is_broken).then(|| {
-            write_frame(&mut self.socket, kind, number, payload)?;
-            read_frame(&mut self.socket)
+            self.calls.send(()).ok();
+            let reply = write_frame(&mut self.to, kind, number, payload)
+                .and_then(|()| read_frame(&mut self.from));
+            self.calls.send(()).ok();
+            reply
         });
         match reply {
             Some(Ok((DONE, _, bytes))) => Ok(bytes),
@@ -141,11 +148,13 @@ impl ChildConnection {
     }
 }
 
-impl Drop for ChildConnection {
-    fn drop(&mut self) {
-        // The child may have exited already.
-        self.child.kill().and_then(|()| self.child.wait()).ok();
-    }
+/// Kills the child when a call outlasts `timeout`, which makes that call fail, or when the connection
+/// is dropped. Pipes have no timeouts of their own.
+fn supervise(mut child: Child, calls: &mpsc::Receiver<()>, timeout: Duration) {
+    while calls.recv().is_ok() && calls.recv_timeout(timeout).is_ok() {}
+    // The child may have exited already.
+    child.kill().ok();
+    child.wait().ok();
 }
 
 impl TokenConstraint for ChildConstraint {
@@ -237,4 +246,21 @@ fn read_frame(from: &mut impl Read) -> io::Result<(u8, u64, Vec<u8>)> {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_that_does_not_reply_is_killed_so_that_the_call_ends() {
+        let mut silent = std::process::Command::new("cat");
+        let mut child = silent.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (_to, mut from) = (child.stdin.take(), child.stdout.take().unwrap());
+        let (calls, observed) = mpsc::channel();
+        calls.send(()).unwrap();
+        supervise(child, &observed, Duration::from_millis(1));
+        assert_eq!(read_frame(&mut from).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
 }

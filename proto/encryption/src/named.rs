@@ -10,7 +10,8 @@ use matrixai_protocol::{
     encryption::{NAMED_CHUNK_BYTES, NAMED_HEADER_BYTES, named_bytes},
     sha256,
 };
-use std::{fs::File, io, os::unix::fs::FileExt as _};
+use matrixai_platform::fs::FileExt as _;
+use std::{fs::File, io};
 
 const LABEL: &str = "named";
 const STORED_CHUNK_BYTES: usize = NAMED_CHUNK_BYTES + TAG_BYTES;

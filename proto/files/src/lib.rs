@@ -5,11 +5,12 @@
 //! file, and only the end of the process can leave one behind.
 //!
 //! A `mode` holds the Unix permission bits with which the temporary file is created, less the umask.
-//! Other platforms ignore it, and the file inherits the access rules of its directory.
+//! [`matrixai_platform::fs`] says what it means on Windows.
 
 #[cfg(test)]
 mod tests;
 
+use matrixai_platform::fs as system;
 use std::{
     fs::{self, File},
     hash::{BuildHasher as _, RandomState},
@@ -79,16 +80,10 @@ pub fn replace_entry(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) 
 /// Fails if the sync fails. It is not an error that a directory cannot be synced at all, which is so
 /// on Windows, on some network file systems, and without the permission to read the directory.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    if !cfg!(unix) {
-        return Ok(());
-    }
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = match File::open(parent.unwrap_or(Path::new("."))) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
-        opened => opened?,
-    };
-    match directory.sync_all() {
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+    match system::sync_directory(parent.unwrap_or(Path::new("."))) {
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())
         }
         synced => synced,
@@ -166,14 +161,10 @@ impl Replacement {
         self.commit(survives)
     }
 
-    #[cfg_attr(not(unix), allow(unused_variables, reason = "only Unix has modes"))]
     fn create(destination: &Path, temporary: PathBuf, mode: u32) -> io::Result<Self> {
-        let mut options = File::options();
         // The mode is set at creation, because a later change would not affect a reader that has
         // opened the file in between.
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-        let file = options.write(true).create_new(true).open(&temporary)?;
+        let file = system::open(File::options().write(true).create_new(true), &temporary, mode)?;
         let temporary = TemporaryName::new(temporary);
         Ok(Self { file, temporary, destination: destination.to_owned() })
     }
@@ -195,7 +186,7 @@ impl TemporaryName {
     }
 
     fn rename(mut self, destination: &Path) -> io::Result<()> {
-        fs::rename(&self.path, destination)?;
+        system::rename(&self.path, destination)?;
         self.is_renamed = true;
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use crate::error::InvalidNetworkSetting;
 use std::{
-    fmt, fs,
+    fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
     sync::{PoisonError, RwLock},
@@ -53,12 +53,10 @@ pub struct Network {
 }
 
 /// Returns the networks that jobs must not reach, sorted and deduplicated: all non-public ranges,
-/// and every address and network currently in any of this host's routing tables. The networks may
+/// and every address and network that this host currently has. The networks may
 /// overlap.
 pub fn blocked_networks() -> Vec<Network> {
-    // A kernel without IPv6 lacks the IPv6 files.
-    let read = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
-    let mut blocked = host_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
+    let mut blocked = own_networks(matrixai_platform::network::host_networks());
     blocked.extend(
         ALWAYS_BLOCKED
             .iter()
@@ -131,29 +129,10 @@ impl fmt::Display for Network {
     }
 }
 
-/// Parses the host's networks from the contents of these files in `/proc/net`. `fib_trie` has a
-/// line for each address, followed by a line for each of its prefixes.
-fn host_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network> {
-    let mut own = Vec::new();
-    let mut leaf: Option<IpAddr> = None;
-    for line in fib_trie.lines().map(str::trim) {
-        if let Some(address) = line.strip_prefix("|-- ") {
-            leaf = address.parse().ok();
-        } else if let Some(route) = line.strip_prefix('/') {
-            let bits = route.split(' ').next().and_then(|bits| bits.parse().ok());
-            own.extend(leaf.zip(bits).and_then(|(address, bits)| Network::new(address, bits)));
-        }
-    }
-    let ipv6 = |line: &str, prefix_column: Option<usize>| {
-        let column = |index| line.split_whitespace().nth(index);
-        let bits =
-            prefix_column.map_or(Some(128), |index| u8::from_str_radix(column(index)?, 16).ok())?;
-        Network::new(Ipv6Addr::from_bits(u128::from_str_radix(column(0)?, 16).ok()?).into(), bits)
-    };
-    own.extend(ipv6_route.lines().filter_map(|line| ipv6(line, Some(1))));
-    own.extend(if_inet6.lines().flat_map(|line| [ipv6(line, None), ipv6(line, Some(2))]).flatten());
-    own.retain(|network| network.prefix_bits >= OWN_PREFIX_BITS_MIN);
-    own
+/// Returns the host's networks without the routes that lead to the internet.
+fn own_networks(host: Vec<(IpAddr, u8)>) -> Vec<Network> {
+    let networks = host.into_iter().filter_map(|(address, bits)| Network::new(address, bits));
+    networks.filter(|network| network.prefix_bits >= OWN_PREFIX_BITS_MIN).collect()
 }
 
 #[cfg(test)]
@@ -162,24 +141,11 @@ mod tests {
 
     #[test]
     fn host_routes_are_blocked_except_the_default_route() {
-        let trie = "Main:\n +-- 0.0.0.0/0 3 0 5\n |-- 0.0.0.0\n /1 universe UNICAST\n /0 universe \
-                    UNICAST\n|-- 203.0.113.0\n /24 link UNICAST\nId 7:\n |-- 198.51.100.7\n /32 \
-                    host LOCAL\n";
-        let routes =
-            "20010db8000100000000000000000000 30 0 00\n00000000000000000000000000000000 00 0 00\n";
-        let addresses = "20010db8000200000000000000000005 04 40 00 82 eth0\n";
-        let own: Vec<_> =
-            host_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
-        assert_eq!(
-            own,
-            [
-                "203.0.113.0/24",
-                "198.51.100.7/32",
-                "2001:db8:1::/48",
-                "2001:db8:2::5/128",
-                "2001:db8:2::/64"
-            ]
-        );
+        let host =
+            [("0.0.0.0", 0), ("0.0.0.0", 1), ("::", 0), ("203.0.113.0", 24), ("2001:db8:2::5", 64)];
+        let own = own_networks(host.map(|(address, bits)| (address.parse().unwrap(), bits)).into());
+        let own: Vec<_> = own.iter().map(Network::to_string).collect();
+        assert_eq!(own, ["203.0.113.0/24", "2001:db8:2::/64"]);
     }
 
     #[test]
@@ -230,7 +196,6 @@ mod tests {
         #![proptest_config(crate::seeded())]
         #[test]
         fn no_text_panics(text in "(\\|-- |/|::|ffff:|[0-9a-f]{1,3}|1\\.2\\.3\\.4|[ \né.]){0,12}") {
-            host_networks(&text, &text, &text);
             if let Ok(network) = text.parse::<Network>() {
                 assert_eq!(network.to_string().parse(), Ok(network));
             }

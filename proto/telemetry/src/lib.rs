@@ -7,7 +7,6 @@
 
 mod export;
 mod job;
-pub mod memory;
 mod metrics_page;
 mod process;
 mod server;

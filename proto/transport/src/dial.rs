@@ -34,7 +34,6 @@ const PING_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum number of unsent bytes that the kernel queues for a keep-alive connection. With the
 /// default of several megabytes, the watchdog would see no progress while the queue drains over a
 /// slow link. Bytes in flight do not count, so fast links are not slowed down.
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Creates outgoing connections, either all with TLS or all in plaintext on loopback.
@@ -278,10 +277,9 @@ impl Connector {
     pub(crate) async fn connect(self) -> io::Result<Stream> {
         let stream = proxy::connect(self.proxy.as_ref(), &self.address).await?;
         stream.set_nodelay(true)?;
-        #[cfg(target_os = "linux")]
         if self.idle_timeout.is_some()
             && let Err(error) =
-                socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+                matrixai_platform::network::limit_unsent_bytes(&stream, UNSENT_BYTES_MAX)
         {
             tracing::debug!(%error, "could not limit the socket's send queue, so very slow uploads \
                 may have to reconnect");

@@ -1,11 +1,9 @@
-//! Reads how much memory this process may use. Only Linux reports it, so the sizes are 0 elsewhere.
+//! The memory of a Linux machine, within the limits of this process's cgroups.
 
+#[path = "cgroup.rs"]
 mod cgroup;
 
 use std::{fs, path::Path};
-
-/// One part in this many of the available memory is held in reserve.
-const RESERVE_DIVISOR: u64 = 64;
 
 fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
@@ -22,15 +20,11 @@ fn cgroup_memory() -> cgroup::Memory {
     cgroup::Memory::read(Path::new(cgroup::ROOT), &read("/proc/self/cgroup"))
 }
 
-/// Returns the size of the memory that this process may use in bytes, or 0 if it is unknown.
-#[must_use]
-pub fn total_bytes() -> u64 {
+pub(super) fn total_bytes() -> u64 {
     ram_bytes(&read("/proc/meminfo"), cgroup_memory())
 }
 
-/// Returns the number of bytes of memory that can be allocated now, less a small reserve.
-#[must_use]
-pub fn free_bytes() -> u64 {
+pub(super) fn free_bytes() -> u64 {
     usable_free_bytes(
         &read("/proc/meminfo"),
         read("/proc/sys/vm/overcommit_memory").trim() == "2",
@@ -43,10 +37,9 @@ pub fn free_bytes() -> u64 {
 fn usable_free_bytes(meminfo: &str, strict: bool, group: cgroup::Memory) -> u64 {
     let of = |name: &str| meminfo_bytes(meminfo, name).unwrap_or(0);
     let uncommitted = of("CommitLimit").saturating_sub(of("Committed_AS"));
-    let free = of("MemAvailable")
+    of("MemAvailable")
         .min(if strict { uncommitted } else { u64::MAX })
-        .min(group.free.unwrap_or(u64::MAX));
-    free / RESERVE_DIVISOR * (RESERVE_DIVISOR - 1)
+        .min(group.free.unwrap_or(u64::MAX))
 }
 
 /// Returns the machine's total memory, or the cgroup's limit if that is lower.
@@ -71,12 +64,10 @@ mod tests {
     fn free_memory_respects_overcommit_and_cgroup_limits() {
         let meminfo = "MemTotal: 4096 kB\nMemAvailable:  2048 kB\nCommitLimit: 1536 \
                        kB\nCommitted_AS: 512 kB\n";
-        let part = |kib: u64| kib * 1024 / 64 * 63;
         let of = |free: Option<u64>| cgroup::Memory { limit: None, free };
-        assert_eq!(usable_free_bytes(meminfo, false, of(None)), part(2048));
-        assert_eq!(usable_free_bytes(meminfo, true, of(None)), part(1024));
-        assert_eq!(usable_free_bytes(meminfo, false, of(Some(512 << 10))), part(512));
+        assert_eq!(usable_free_bytes(meminfo, false, of(None)), 2048 << 10);
+        assert_eq!(usable_free_bytes(meminfo, true, of(None)), 1024 << 10);
+        assert_eq!(usable_free_bytes(meminfo, false, of(Some(512 << 10))), 512 << 10);
         assert_eq!(usable_free_bytes("", false, of(None)), 0);
-        assert!(free_bytes() > 0);
     }
 }
