@@ -21,15 +21,17 @@ pub(crate) async fn chunk(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     Ok((file.read_buf(&mut chunk).await? > 0).then_some(chunk))
 }
 
-/// Returns the executable's SHA-256, which is computed on first use.
+/// Returns the executable's SHA-256, which is computed on first use. The computation continues if
+/// the caller gives up, so that a page whose request has timed out works when it is reloaded.
 pub(crate) async fn hash() -> io::Result<&'static [u8]> {
     static HASH: OnceCell<Digest> = OnceCell::const_new();
-    let computed = async || {
-        let (mut file, mut hash) = (open().await?, Context::new(&SHA256));
-        while let Some(chunk) = chunk(&mut file).await? {
-            hash.update(&chunk);
-        }
-        Ok(hash.finish())
-    };
-    HASH.get_or_try_init(computed).await.map(Digest::as_ref)
+    tokio::spawn(HASH.get_or_try_init(compute_hash)).await?.map(Digest::as_ref)
+}
+
+async fn compute_hash() -> io::Result<Digest> {
+    let (mut file, mut hash) = (open().await?, Context::new(&SHA256));
+    while let Some(chunk) = chunk(&mut file).await? {
+        hash.update(&chunk);
+    }
+    Ok(hash.finish())
 }

@@ -11,10 +11,12 @@ import re
 import shutil
 import signal
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -112,17 +114,29 @@ def publish(bundle: Path, linux: Program, windows: Program, build: bytes) -> Non
     (bundle / "VERSION").write_text(linux.text("--version").split()[1] + "\n")
 
 
+def is_available(browser: urllib.request.OpenerDirector, address: str) -> bool:
+    """Whether a page is served. Hashing a debug build on a busy machine takes longer than the page waits."""
+    try:
+        browser.open(address, timeout=DEADLINE_S).close()
+    except urllib.error.HTTPError as error:
+        if error.code != HTTPStatus.SERVICE_UNAVAILABLE:
+            raise
+        return False
+    return True
+
+
 def download(network: Network, windows: Program) -> tuple[Program, list[str]]:
     """Follows the command on the page up to its last step, and returns the downloaded program and its arguments."""
     browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     cookie = f"key{network.web.rsplit(':', 1)[1]}={network.run('owner', 'account', 'key')['key']}"
     browser.addheaders = [("User-Agent", "Mozilla/5.0 (Windows NT 10.0; Win64; x64)"), ("Cookie", cookie)]
     file = windows.home / "matrixai.exe"
-    # The download waits for the bundle's verification, which on a busy machine takes longer than a page waits.
     url = f"http://{network.web}/download/{BUNDLED}"
     with browser.open(url, timeout=DEADLINE_S) as response, file.open("wb") as saved:
         shutil.copyfileobj(response, saved)
-    page = browser.open(f"http://{network.web}/share?cores=1&region=europe", timeout=DEADLINE_S).read().decode()
+    address = f"http://{network.web}/share?cores=1&region=europe"
+    until("the coordinator has hashed its own executable", lambda: is_available(browser, address))
+    page = browser.open(address, timeout=DEADLINE_S).read().decode()
     line = html.unescape(page.split('<div class="command"><pre><code>')[1].split("</code>")[0])
     steps = re.fullmatch(r'cd .* "(http.*)" && certutil .* findstr (\w+) && \S+matrixai\.exe (.*) \|\| echo .*', line)
     assert steps, line
