@@ -24,9 +24,11 @@ extern "C" fn fmaf(x: f32, y: f32, z: f32) -> f32 {
     }
 }
 
+/// Names the instruction itself. In an unoptimised build, `mul_add` would call [`fmaf`] again.
 #[target_feature(enable = "fma")]
 fn in_hardware(x: f32, y: f32, z: f32) -> f32 {
-    x.mul_add(y, z)
+    use std::arch::x86_64::{_mm_cvtss_f32, _mm_fmadd_ss, _mm_set_ss};
+    _mm_cvtss_f32(_mm_fmadd_ss(_mm_set_ss(x), _mm_set_ss(y), _mm_set_ss(z)))
 }
 
 /// Computes the sum in f64 and rounds it to odd. The final rounding to f32 then gives the same
