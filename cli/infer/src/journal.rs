@@ -52,7 +52,8 @@ impl Journal {
     ) -> io::Result<usize> {
         let before = self.answers.len();
         self.answers.retain(|_, answer| !answer.stages.iter().any(&is_void));
-        if let Some((path, _)) = self.file.take() {
+        // The file is closed first, because Windows may refuse to replace an open one.
+        if let Some(path) = self.file.take().map(|(path, _)| path) {
             self.rewrite(&path)?;
         }
         Ok(before - self.answers.len())
