@@ -36,12 +36,13 @@ use std::path::Path;
 const JOB_FILE_BYTES_MAX: u64 = 16 << 20;
 const MILLIONTHS: f64 = 1_000_000.0;
 
-/// Reads the text of a job file.
+/// Reads the text of a job file. CRLF becomes LF, because the parser would keep the carriage returns
+/// in a multi-line string, where they break a script.
 ///
 /// # Errors
 /// Fails if the file cannot be read, is larger than 16 MiB or is not text.
 pub fn job_file_text(path: &Path) -> Result<String> {
-    text::read(path, JOB_FILE_BYTES_MAX)
+    Ok(text::read(path, JOB_FILE_BYTES_MAX)?.replace("\r\n", "\n"))
 }
 
 /// Converts a decimal fraction to whole millionths. More than six decimals are refused instead of
