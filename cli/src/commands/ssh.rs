@@ -164,7 +164,7 @@ async fn run_session(
         Ok(Some(status)) => Ok(u8::try_from(status).unwrap_or(u8::MAX)),
         Ok(None) => Err(closed.err().unwrap_or_else(|| task_ended(job))),
         // The reader of the output has had enough, as `head` does.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
+        Err(error) if console::is_broken_pipe(&error) => Ok(0),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(Error::refused(
             "the machine's worker is of an earlier version, which cannot run commands for the Python \
              package: use another machine, or `matrixai ssh`",

@@ -44,6 +44,14 @@ pub fn is_ready(input: &File) -> bool {
     system::is_ready(input)
 }
 
+/// Whether an error means that the other end of a pipe has been closed.
+pub fn is_broken_pipe(error: &io::Error) -> bool {
+    /// The standard library has no kind for this error of Windows.
+    const ERROR_PIPE_NOT_CONNECTED: i32 = 233;
+    error.kind() == io::ErrorKind::BrokenPipe
+        || cfg!(windows) && error.raw_os_error() == Some(ERROR_PIPE_NOT_CONNECTED)
+}
+
 /// Blocks until another read from a non-blocking pipe is worth trying.
 pub fn wait_until_ready(input: &File) {
     system::wait_until_ready(input);

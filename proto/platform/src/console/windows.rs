@@ -4,6 +4,7 @@
 //! needs their escape sequences, which the console itself produces in virtual terminal mode.
 #![allow(unsafe_code)]
 
+use super::is_broken_pipe;
 use crate::win32::checked;
 use std::{
     fs::File,
@@ -55,7 +56,7 @@ pub(super) fn has_input(mut input: &File) -> bool {
         FILE_TYPE_DISK => input
             .stream_position()
             .is_ok_and(|position| input.metadata().is_ok_and(|of| position < of.len())),
-        FILE_TYPE_PIPE => !waiting_bytes(input).is_err_and(|error| is_end(&error)),
+        FILE_TYPE_PIPE => !waiting_bytes(input).is_err_and(|error| is_broken_pipe(&error)),
         // The character devices are the console and `NUL`.
         _ => false,
     }
@@ -66,7 +67,7 @@ pub(super) fn is_regular_file(input: &File) -> bool {
 }
 
 pub(super) fn is_ready(input: &File) -> bool {
-    waiting_bytes(input).map_or_else(|error| is_end(&error), |bytes| bytes > 0)
+    waiting_bytes(input).map_or_else(|error| is_broken_pipe(&error), |bytes| bytes > 0)
 }
 
 /// An anonymous pipe cannot be waited for.
@@ -227,11 +228,6 @@ fn waiting_bytes(pipe: &File) -> io::Result<u32> {
         PeekNamedPipe(handle, null_mut(), 0, null_mut(), &raw mut bytes, null_mut())
     })?;
     Ok(bytes)
-}
-
-/// Whether an error means that a pipe is empty and has no writer.
-fn is_end(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::BrokenPipe
 }
 
 fn mode_of(console: &dyn AsRawHandle) -> io::Result<CONSOLE_MODE> {
