@@ -1,6 +1,5 @@
 """The Windows worker does all built-in work with the results of Linux, gets no other work, and survives being killed."""
 
-import itertools
 import json
 import random
 import re
@@ -85,8 +84,8 @@ def write_module(linux: Program) -> list[str]:
     return ["run", "--wasm=names.wasm", "--input=in", "--keep=out"]
 
 
-def write_model(linux: Program, width: int = 32) -> None:
-    chats = ({"prompt": f"What is {number} and one?", "completion": str(number + 1)} for number in range(24))
+def write_model(linux: Program, width: int = 32, examples: int = 24) -> None:
+    chats = ({"prompt": f"What is {number} and one?", "completion": str(number + 1)} for number in range(examples))
     (linux.home / "chats.jsonl").write_text("".join(json.dumps(chat) + "\n" for chat in chats))
     size = ["--layers=2", f"--width={width}", "--vocabulary=257", "--sequence=256", "--steps=2", "--batch=2"]
     linux.json("train", "--here", "--threads=1", "--data=chats.jsonl", "--out=base", *size)
@@ -211,13 +210,13 @@ def test_forced_terminations_cost_only_the_interrupted_tasks(market: Market, lin
     """SIGKILL ends a process under Wine as `TerminateProcess` does: no handler or destructor runs."""
     network, chance = market.network, random.Random(104)
     module = write_module(linux)
-    write_model(linux, width=128)
-    jobs = [
-        lambda out: [*module, "--tasks=8", "--verify=100%", *market.placement(OWNER, "first"), "--", "30000000"],
-        lambda out: [*INFER, "--max-tokens=200", f"--out={out}", "--machines=1", *market.placement(OWNER, "first")],
-        lambda out: [*TRAIN, "--steps=96", "--batch=4", "--rounds=6", f"--out={out}", "--machines=1", *market.placement(OWNER, "first")],
-        lambda out: [*module, "--tasks=8", "--verify=100%", *market.placement("first", OWNER), "--", "30000000"],
-    ]
+    write_model(linux, width=128, examples=120)
+    jobs = {
+        "wasi": lambda out: [*module, "--tasks=8", "--verify=100%", *market.placement(OWNER, "first"), "--", "15000000"],
+        "batch": lambda out: [*INFER, "--max-tokens=200", f"--out={out}", "--machines=1", *market.placement(OWNER, "first")],
+        "training": lambda out: [*TRAIN, "--steps=96", "--batch=4", "--rounds=6", f"--out={out}", "--machines=1", *market.placement(OWNER, "first")],
+        "rerun": lambda out: [*module, "--tasks=8", "--verify=100%", *market.placement("first", OWNER), "--", "15000000"],
+    }
 
     def terminate_during(client: "subprocess.Popen[bytes]") -> bool:
         """Kills and restarts the worker after it has computed for a random time. Returns False if the job ends first."""
@@ -235,25 +234,29 @@ def test_forced_terminations_cost_only_the_interrupted_tasks(market: Market, lin
         market.start_pc()
         return True
 
-    terminations = 0
-    for number, command in enumerate(itertools.cycle(jobs)):
-        out = f"job-{number}"
+    def run_job(out: str, command: list[str], terminations_max: int) -> int:
+        """Runs a job to its verified result, and returns how often the worker was killed meanwhile."""
         with (linux.home / f"{out}.json").open("wb") as result, (linux.home / f"{out}.log").open("wb") as log:
-            client = linux.start("--output=json", *network.options("buyer"), *command(out), stdin=subprocess.DEVNULL, stdout=result, stderr=log)
+            client = linux.start("--output=json", *network.options("buyer"), *command, stdin=subprocess.DEVNULL, stdout=result, stderr=log)
         network.children.enter_context(client)
         network.children.callback(client.kill)
-        quota = min(terminations + TERMINATIONS // len(jobs), TERMINATIONS)
-        while terminations < quota and terminate_during(client):
+        terminations = 0
+        while terminations < terminations_max and terminate_during(client):
             terminations += 1
         assert client.wait(DEADLINE_S) == 0, (linux.home / f"{out}.log").read_text()
-        if not (linux.home / out).exists():
+        if command[0] == "run":
             job = json.loads((linux.home / f"{out}.json").read_text().splitlines()[-1])
             assert job["verification"]["equal"] == 8, job
             network.run("buyer", "proof", "make", out, f"--job={job['job']}")
         assert linux.json("proof", "verify", "--all", out)["holds"]
-        if terminations == TERMINATIONS:
-            break
-        assert number < TERMINATIONS, "the jobs end too soon to be interrupted"
+        return terminations
+
+    for kind, command in jobs.items():
+        # A fast machine finishes a job after fewer terminations, and then needs further jobs.
+        left, names = TERMINATIONS // len(jobs), iter(f"{kind}-{number}" for number in range(TERMINATIONS))
+        while left > 0:
+            out = next(names)
+            left -= run_job(out, command(out), left)
 
     assert market.pc.machine == market.machines[OWNER]
     assert market.disputes() == []
