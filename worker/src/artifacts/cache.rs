@@ -8,6 +8,7 @@
 
 use crate::identity::{IdentityError, create_private_dir, parse_hash};
 use matrixai_files::{ORDINARY, Survives};
+use matrixai_platform::fs::{is_in_use, rename};
 use matrixai_protocol::{Hash, sha256};
 use std::{
     collections::BTreeMap,
@@ -137,9 +138,11 @@ impl Cache {
         if path.exists() {
             return Ok(());
         }
-        // Two tasks may cache the same bytes concurrently, which `replace` allows.
+        // Two tasks may cache the same bytes concurrently, which `replace` allows. Windows refuses if
+        // the other task already uses its file, which is just as good.
         fs::create_dir_all(path.parent().unwrap_or(&path))
             .and_then(|()| matrixai_files::replace(&path, bytes, ORDINARY, Survives::Kill))
+            .or_else(|error| if is_in_use(&error) && path.exists() { Ok(()) } else { Err(error) })
             .map_err(IdentityError::io("write", &path))?;
         self.record_access(*name, bytes.len() as u64);
         self.evict(Some(name))
@@ -149,7 +152,7 @@ impl Cache {
     pub(super) fn adopt(&self, key: &CacheKey, size: u64) -> Result<(), IdentityError> {
         let path = self.path(&key.name);
         let moved = fs::create_dir_all(path.parent().unwrap_or(&path))
-            .and_then(|()| matrixai_platform::fs::rename(&self.partial(key), &path));
+            .and_then(|()| rename(&self.partial(key), &path));
         moved.map_err(IdentityError::io("write", &path))?;
         self.record_access(key.name, size);
         self.evict(Some(&key.name))
@@ -216,11 +219,7 @@ impl Cache {
             };
             let Some(victim) = victim else { return Ok(()) };
             match self.remove(&victim) {
-                Err(IdentityError::Io { source, .. })
-                    if matrixai_platform::fs::is_in_use(&source) =>
-                {
-                    spared.push(victim)
-                }
+                Err(IdentityError::Io { source, .. }) if is_in_use(&source) => spared.push(victim),
                 removed => removed?,
             }
         }
