@@ -236,12 +236,8 @@ impl StatusReporter {
         if report.reason != known.reason && status.urgency() == Some(Urgency::Immediate) {
             self.warn_of_absence(report.exposure);
         } else if let Some(exposure) = report.exposure.filter(|_| kinds(report) != kinds(known)) {
-            let explanation = exposure.explain(self.now_ms());
-            tracing::info!(
-                explanation,
-                report.keeps_awake,
-                "the cost of switching off has changed"
-            );
+            let (explanation, keeps_awake) = (exposure.explain(self.now_ms()), report.keeps_awake);
+            tracing::info!(explanation, keeps_awake, "the cost of switching off has changed");
         }
     }
 
