@@ -39,6 +39,7 @@ def jobs(cluster: Any) -> None:
     assert list(job.logs()) == ["zürich"]
     (path,) = job.fetch("fetched")
     assert path.read_bytes() == b"1\n" and path.name.startswith("a_b-")
+    print("fetched")
 
 
 def functions(cluster: Any) -> None:
@@ -106,10 +107,10 @@ def rewards(cluster: Any) -> None:
         assert any(step["groups_with_differing_rewards"] for step in trained.details["objective"]["steps"])
         adapters.add((trained.directory / "adapter_model.safetensors").read_bytes())
     assert len(adapters) == 1 and 2 in steps
+    print("trained")
 
 
-if __name__ == "__main__":
-    assert sys.platform == "win32"
+if __name__ == "__main__" and sys.platform == "win32":
     # Wine starts its desktop process on first use. Started by `matrixai ssh`, it would keep that program's pipes open.
     ctypes.windll.user32.GetDesktopWindow()
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -49,7 +49,7 @@ def scenario(windows: Program, request: pytest.FixtureRequest) -> Scenario:
 
 
 def test_a_job_is_followed_and_fetched(scenario: Scenario) -> None:
-    scenario("jobs")
+    assert scenario("jobs") == ["fetched"]
 
 
 def test_functions_with_paths_and_local_modules_run_on_linux(scenario: Scenario) -> None:
@@ -68,4 +68,4 @@ def test_ctrl_c_ends_the_calls_that_wait_for_a_job(scenario: Scenario) -> None:
 def test_every_form_of_a_python_reward_trains_the_same_adapter(scenario: Scenario, linux: Program, windows: Program) -> None:
     (windows.home / "chats.jsonl").write_text(CHATS)
     linux.json(*TINY, "--data=chats.jsonl", "--out=base", cwd=windows.home)
-    scenario("rewards")
+    assert scenario("rewards") == ["trained"]
