@@ -7,6 +7,8 @@ import re
 from operator import itemgetter
 
 from .model import Benchmark, Figure, Output, span
+from .owner import OWNER_BENCHMARKS
+from .platform_bits import PLATFORM_BITS_BENCHMARKS
 
 STATE = ("coordinator/state", "proto/protocol")
 LEDGER = (*STATE, "consensus", "coordinator/src", "proto/transport")
@@ -546,6 +548,8 @@ BENCHMARKS = [
                note=lambda o: f"of {o.number('of # programs'):,.0f}"),
     ]),
 
+    *PLATFORM_BITS_BENCHMARKS,
+    *OWNER_BENCHMARKS,
     Benchmark("pages", "web-pages", "env PYTHONPATH=coordinator/pages/browser python3 bench/pages.py $MATRIXAI first people large",
               ("coordinator/pages", "coordinator/views"), [
         Figure("bytes", "Bytes transferred for the first page", lambda o: o["first_bytes"], at_most=60_000),

@@ -45,6 +45,7 @@ mod train_market;
 mod train_rewards;
 mod trust;
 mod usage;
+mod worker;
 
 pub(crate) use access::{AccessCommand, Expiry, KeySourceArgs, TermsArgs};
 pub(crate) use account::{AccountCommand, AutoWithdrawArgs, StatementArgs, WithdrawArgs};
@@ -95,6 +96,7 @@ pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 pub(crate) use train_rewards::RewardArgs;
 pub(crate) use trust::TrustArgs;
 pub(crate) use usage::UsageArgs;
+pub(crate) use worker::WorkerCommand;
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};
@@ -541,43 +543,6 @@ pub(crate) struct WorkerArgs {
     /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum WorkerCommand {
-    /// Print every setting with its default value, in configuration file format.
-    Settings,
-    /// Change how many CPU cores a running worker may use for drilling, training and inference.
-    Limit {
-        /// Data directory of the worker.
-        #[arg(long)]
-        data: PathBuf,
-        /// Number of CPU cores; fractions such as 0.5 are allowed.
-        limit: f64,
-    },
-    /// Take the worker offline until `resume`, even across restarts.
-    ///
-    /// Running tasks get 30 s to finish, during which they only use otherwise idle CPU time.
-    Pause {
-        /// Data directory of the worker.
-        #[arg(long)]
-        data: PathBuf,
-        /// Stop running tasks immediately instead of after 30 s.
-        #[arg(long)]
-        now: bool,
-    },
-    /// Finish current work and accept no new work until `resume`, even across restarts.
-    Drain {
-        /// Data directory of the worker.
-        #[arg(long)]
-        data: PathBuf,
-    },
-    /// Accept work again after `pause` or `drain`.
-    Resume {
-        /// Data directory of the worker.
-        #[arg(long)]
-        data: PathBuf,
-    },
 }
 
 #[derive(Debug, Subcommand)]

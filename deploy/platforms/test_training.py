@@ -35,7 +35,7 @@ def fine_tune(network: Network, linux: Program, other: Program) -> None:
     assert adapter(other.home / "rented") == adapter(linux.home / "here")
 
     receipt = json.loads((other.home / "rented" / "receipt.json").read_text())
-    paid = {row["machine"] for row in receipt["machines"] if row["tasks"] > 0}
+    paid = {row["machine"] for row in receipt["shares"] if row["tasks"] > 0}
     assert paid == set(machines.values())
 
     for process in network.processes.values():

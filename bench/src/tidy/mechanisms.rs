@@ -5,7 +5,7 @@ use super::{circles::paths_by_file, members, metadata, root};
 use std::{collections::BTreeSet, fs};
 
 /// The files that may call `fs::rename`, grouped by their reason.
-const RENAMING: [&str; 31] = [
+const RENAMING: [&str; 30] = [
     // This file implements atomic replacement for all others.
     "proto/files/src/lib.rs",
     // The simulator substitutes its own disk for this file's trait.
@@ -31,7 +31,6 @@ const RENAMING: [&str; 31] = [
     "cli/client/src/proof/paid_model.rs",
     "cli/src/share.rs",
     "cli/src/share/desktop/paths.rs",
-    "proto/platform/src/autostart/windows.rs",
     "coordinator/src/history/location.rs",
     "worker/container/src/remove.rs",
     "worker/src/journal.rs",

@@ -34,6 +34,7 @@ pub(super) fn run(subcommand: &WorkerCommand, ca: Option<&PathBuf>, format: Form
             output::raw(matrixai_worker::DEFAULTS.as_bytes());
             return Ok(());
         }
+        WorkerCommand::Status { data } => return super::status::run(data, format),
         WorkerCommand::Limit { data, limit } => {
             let (is_running, folder) = (is_running(data)?, data.display().to_string());
             matrixai_worker::set_limit(data, *limit).map_err(|error| usage_error(&error))?;

@@ -6,13 +6,14 @@
 //! hash may change only together with its test's inputs. `matrixai drill selftest --json` prints the
 //! hashes that a program computes.
 
+mod floats;
 mod models;
 mod operators;
 mod scalars;
 mod wasi;
 
 use matrixai_kernels::exact::InstructionSet;
-use matrixai_protocol::{Hash, Sha256, philox::Draw};
+use matrixai_protocol::Hash;
 
 /// Each line has the first 64 bits of a hash in hex, a space and the name of its test.
 const EXPECTED: &str = include_str!("known_answers/expected.txt");
@@ -76,16 +77,6 @@ fn compare(path: &'static str, test: String, hash: &Hash) -> KnownAnswer {
     let hash: String = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     let is_right = EXPECTED.lines().any(|line| line.split_once(' ') == Some((&hash, &test)));
     KnownAnswer { path, test, hash, is_right }
-}
-
-/// Returns values between −`bound` and `bound` that use all bits of the significand.
-fn noise(count: usize, bound: f32) -> Vec<f32> {
-    let mut draw = Draw::new(&[6; 32], count as u32);
-    (0..count).map(|_| draw.next_u32().cast_signed() as f32 / 2_147_483_648.0 * bound).collect()
-}
-
-fn add_floats(hasher: &mut Sha256, values: &[f32]) {
-    hasher.update(&values.iter().flat_map(|value| value.to_le_bytes()).collect::<Vec<_>>());
 }
 
 #[cfg(test)]

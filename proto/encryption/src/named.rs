@@ -4,13 +4,13 @@
 //! the coordinators verify their copies, and of chunks that can be encrypted and decrypted one at a time.
 
 use crate::{Cipher, TAG_BYTES, Tampered};
+use matrixai_platform::fs::FileExt as _;
 use matrixai_proto::artifacts::NAMED_MAGIC;
 use matrixai_protocol::{
     Hash, Sha256,
     encryption::{NAMED_CHUNK_BYTES, NAMED_HEADER_BYTES, named_bytes},
     sha256,
 };
-use matrixai_platform::fs::FileExt as _;
 use std::{fs::File, io};
 
 const LABEL: &str = "named";

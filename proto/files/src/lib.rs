@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use matrixai_platform::fs as system;
+use matrixai_platform::fs::{open, rename, sync_directory};
 use std::{
     fs::{self, File},
     hash::{BuildHasher as _, RandomState},
@@ -82,7 +82,7 @@ pub fn replace_entry(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) 
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    match system::sync_directory(parent.unwrap_or(Path::new("."))) {
+    match sync_directory(parent.unwrap_or(Path::new("."))) {
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())
         }
@@ -164,7 +164,7 @@ impl Replacement {
     fn create(destination: &Path, temporary: PathBuf, mode: u32) -> io::Result<Self> {
         // The mode is set at creation, because a later change would not affect a reader that has
         // opened the file in between.
-        let file = system::open(File::options().write(true).create_new(true), &temporary, mode)?;
+        let file = open(File::options().write(true).create_new(true), &temporary, mode)?;
         let temporary = TemporaryName::new(temporary);
         Ok(Self { file, temporary, destination: destination.to_owned() })
     }
@@ -186,7 +186,7 @@ impl TemporaryName {
     }
 
     fn rename(mut self, destination: &Path) -> io::Result<()> {
-        system::rename(&self.path, destination)?;
+        rename(&self.path, destination)?;
         self.is_renamed = true;
         Ok(())
     }

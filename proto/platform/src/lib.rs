@@ -7,20 +7,20 @@ pub mod activity;
 pub mod attributes;
 #[cfg(not(target_os = "linux"))]
 pub mod autostart;
-pub mod children;
-pub mod local_socket;
-pub mod locks;
-pub mod names;
 #[cfg(all(test, target_os = "linux"))]
 #[path = "autostart/formats.rs"]
 mod autostart_formats;
 pub mod browser;
+pub mod children;
 pub mod console;
 pub mod cpu;
 pub mod daemon;
 pub mod dirs;
 pub mod fs;
+pub mod local_socket;
+pub mod locks;
 pub mod memory;
+pub mod names;
 pub mod network;
 pub mod openssh;
 pub mod power;

@@ -7,7 +7,10 @@ use crate::share::{
     processes::wait_until,
 };
 use matrixai_client::{Error, Result};
-use matrixai_platform::{autostart, dirs, fs::rename};
+use matrixai_platform::{
+    autostart, console, dirs,
+    fs::{create_private_dir_all, rename},
+};
 use std::{
     env::consts::EXE_SUFFIX,
     fs::{self, File},
@@ -67,7 +70,7 @@ impl InstallPaths {
     /// Takes an exclusive lock that blocks other `share` processes until the returned file is
     /// dropped.
     pub(in crate::share) fn lock(&self) -> Result<File> {
-        let locked = super::create_dirs(&self.directory)
+        let locked = create_private_dir_all(&self.directory)
             .and_then(|()| self.open_lock(LOCK))
             .and_then(|file| file.lock().map(|()| file));
         locked.map_err(|error| {
@@ -105,7 +108,7 @@ impl InstallPaths {
 
     /// Returns the command that the user types to run the installed program.
     pub(in crate::share) fn command(&self) -> String {
-        super::argument(&self.program)
+        console::quote(&self.program.to_string_lossy()).into_owned()
     }
 
     /// Removes the programs, the settings, and the directory if it becomes empty.

@@ -1,6 +1,6 @@
 //! The tests of whole models, which together have the kinds of layers of every family.
 
-use super::add_floats;
+use super::floats::add_floats;
 use crate::trials::Trial;
 use matrixai_inference::Encoder;
 use matrixai_kernels::{

@@ -1,7 +1,7 @@
 //! The tests of single operators: the products with every weight format in both precisions, and the
 //! row-wise functions over a wider range than a small model reaches.
 
-use super::{add_floats, noise};
+use super::floats::{add_floats, noise};
 use matrixai_kernels::{
     Stopped, Unthrottled,
     exact::{

@@ -1,7 +1,7 @@
 //! The tests of scalar functions: those for which the compiler calls the C library, and the
 //! transcendental functions of `libm`.
 
-use super::{add_floats, noise};
+use super::floats::{add_floats, noise};
 use matrixai_kernels::exact::{int8_dot, logistic};
 use matrixai_protocol::{Hash, Sha256};
 use matrixai_training::math::{detexp, detlog};

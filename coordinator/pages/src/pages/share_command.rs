@@ -1,7 +1,7 @@
 //! Builds the shell commands with which a visitor joins the cluster: the one that installs the
 //! worker and shares a computer, and `login`.
 
-use super::share_download::{self, System};
+use super::share_download::{self, System, quoted};
 use crate::{
     form::Form,
     problem::{PageError, Result},
@@ -125,11 +125,6 @@ fn addresses(installer: &v1::GetInstallerReply, status: &v1::GetStatusReply) -> 
         ));
     }
     Ok(joined)
-}
-
-/// Quotes a plain value that a shell could take for a pattern.
-pub(super) fn quoted(value: &str) -> String {
-    if value.contains(['[', ']', '#']) { format!("'{value}'") } else { value.to_owned() }
 }
 
 fn is_plain(value: &str) -> bool {

@@ -104,7 +104,7 @@ pub(super) fn line(
             let (choice, url, sum) = match &linux_programs(installer)[..] {
                 [own] if own.name == "matrixai" => (
                     String::new(),
-                    super::share_command::quoted(&format!("{site}/download/matrixai")),
+                    quoted(&format!("{site}/download/matrixai")),
                     format!("'{}  matrixai'", own.sum),
                 ),
                 programs => (
@@ -155,6 +155,11 @@ fn linux_programs(installer: &v1::GetInstallerReply) -> Vec<LinuxProgram<'_>> {
 fn bundled_sum(installer: &v1::GetInstallerReply, name: &str) -> Option<String> {
     let program = installer.programs.iter().find(|program| program.name == name)?;
     (program.sha256.len() == 32).then(|| hex::encode(&program.sha256))
+}
+
+/// Quotes a plain value that a shell could take for a pattern.
+pub(super) fn quoted(value: &str) -> String {
+    if value.contains(['[', ']', '#']) { format!("'{value}'") } else { value.to_owned() }
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! Tests of files, which also run on Windows.
+
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of the rules for file names.
+
 #![allow(clippy::unwrap_used)]
 
 use super::{NameRules::*, *};
