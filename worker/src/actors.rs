@@ -13,7 +13,9 @@ use tokio::sync::watch;
 
 /// The mailbox capacity in events. Senders wait when it is full (backpressure).
 const MAILBOX_MAX: usize = 1_024;
-/// The interval at which the worker's agent (its decision logic) checks deadlines and retries.
+/// The interval at which the worker's agent (its decision logic) checks deadlines and retries. An agent
+/// without assignments and reports has neither, and gets no ticks, because they would be most of an idle
+/// worker's CPU time.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -24,6 +26,7 @@ struct AgentActor {
     /// The keys of the assignments that the worker holds, which it announces in the next session's
     /// hello message.
     held_keys: watch::Sender<Vec<String>>,
+    is_tick_scheduled: bool,
 }
 
 /// An actor message that carries an event to the agent.
@@ -70,7 +73,8 @@ impl Handle {
                 })
             });
             mailbox = Some(sender_mailbox.clone());
-            AgentActor { agent, shell: shell(sender_mailbox), clock, held_keys: sender }
+            let shell = shell(sender_mailbox);
+            AgentActor { agent, shell, clock, held_keys: sender, is_tick_scheduled: false }
         });
         Self { mailbox: mailbox.expect("`create` has called its closure"), held_keys, address }
     }
@@ -86,15 +90,16 @@ impl Actor for AgentActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Self::Context) {
-        context.run_interval(TICK, |actor, _| actor.on(Event::Tick));
+        self.schedule_tick(context);
     }
 }
 
 impl Handler<Deliver> for AgentActor {
     type Result = ();
 
-    fn handle(&mut self, Deliver(event): Deliver, _: &mut Self::Context) {
+    fn handle(&mut self, Deliver(event): Deliver, context: &mut Self::Context) {
         self.on(event);
+        self.schedule_tick(context);
     }
 }
 
@@ -108,6 +113,19 @@ impl Handler<Stop> for AgentActor {
 }
 
 impl AgentActor {
+    fn schedule_tick(&mut self, context: &mut Context<Self>) {
+        if std::mem::replace(&mut self.is_tick_scheduled, true) {
+            return;
+        }
+        context.run_later(TICK, |actor, context| {
+            actor.is_tick_scheduled = false;
+            actor.on(Event::Tick);
+            if !actor.held_keys.borrow().is_empty() {
+                actor.schedule_tick(context);
+            }
+        });
+    }
+
     fn on(&mut self, event: Event) {
         let is_tick = matches!(event, Event::Tick);
         for action in self.agent.on(event, self.clock.now_ms()) {

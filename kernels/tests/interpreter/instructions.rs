@@ -176,7 +176,7 @@ fn float_instructions_keep_subnormals_and_return_the_canonical_nan() {
         ("sqrt.rn.f32 %d, %a;", |a, _, _| canonical(libm::sqrtf(real(a)))),
         // The result is the rounding error of the product, which only a fused operation sees.
         ("mul.rn.f32 %b, %c, 0fC0490FDB; fma.rn.f32 %d, %c, 0f40490FDB, %b;", |_, _, c| {
-            canonical(libm::fmaf(real(c), std::f32::consts::PI, real(c) * -std::f32::consts::PI))
+            canonical(real(c).mul_add(std::f32::consts::PI, real(c) * -std::f32::consts::PI))
         }),
         ("max.f32 %d, %a, %b;", |a, b, _| {
             let numbers = [real(a), real(b)].into_iter().filter(|value| !value.is_nan());

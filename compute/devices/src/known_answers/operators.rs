@@ -40,7 +40,8 @@ fn row_functions(simd: InstructionSet) -> Hash {
     for bound in [1e-38, 1.0, 8.0, 100.0] {
         let input = noise(2 * WIDTH, bound);
         let (x, other) = input.split_at(WIDTH);
-        let functions: [&dyn Fn(&mut [f32]); 8] = [
+        type InPlace<'a> = &'a dyn Fn(&mut [f32]);
+        let functions: [InPlace<'_>; 8] = [
             &|row| simd.gelu(x, row),
             &|row| simd.gelu_erf(row),
             &|row| simd.swiglu(&input, row),
