@@ -8,6 +8,7 @@ system_packages=(
     containernetworking-plugins glewlwyd libfaketime libpython3.11-testsuite openssl
     clang libclang-rt-dev-wasm32 lld wasi-libc
     libssl-dev pkg-config
+    gcc-mingw-w64-x86-64-win32 g++-mingw-w64-x86-64-win32
 )
 python_packages=(
     numpy pandas polars pyarrow safetensors ruff==0.17.9 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.10
