@@ -18,7 +18,7 @@ use tokio::sync::watch;
 static STATE: LazyLock<watch::Sender<PowerState>> =
     LazyLock::new(|| watch::Sender::new(PowerState::Awake));
 
-/// What the system is about to do to this process.
+/// An action that the system is about to take on this process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PowerState {
     /// The process keeps running.

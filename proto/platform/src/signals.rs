@@ -25,11 +25,11 @@ pub enum Stop {
 /// The treatment of [`Stop::Hangup`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hangup {
-    /// It keeps its effect, which is to end the process unless that runs under `nohup`.
+    /// A hangup keeps its effect, which is to end the process unless that runs under `nohup`.
     Leave,
-    /// It is received.
+    /// The listener receives a hangup.
     Catch,
-    /// It is received, unless the process runs under `nohup`, which a handler would undo.
+    /// The listener receives a hangup, unless the process runs under `nohup`, which a handler would undo.
     CatchUnlessIgnored,
 }
 

@@ -49,7 +49,7 @@ pub(super) struct Records {
 
 impl Exposure {
     /// Returns the time from which switching off costs nothing, unless the machine gets more paid work.
-    /// It is 0 if nothing is at stake, and `None` if it is not known yet.
+    /// The time is 0 if nothing is at stake, and `None` if it is not known yet.
     #[must_use]
     pub fn free_from_ms(&self) -> Option<u64> {
         let last_ms = self.rented_until_ms.max(self.challengeable_until_ms).unwrap_or(0);

@@ -1,5 +1,5 @@
 //! Tells the owner what the worker is doing and what switching off would cost, in the log and in a file.
-//! It also postpones idle sleep while that cost is not zero.
+//! This module also postpones idle sleep while that cost is not zero.
 //!
 //! The ledger is read at the start, after a paid assignment, and periodically while something is at
 //! stake. A machine that only drills therefore adds no load to the coordinators.
@@ -50,7 +50,7 @@ pub struct StatusReport {
     pub state: String,
     /// The reason why the worker is draining or paused.
     pub reason: Option<String>,
-    /// What is at stake, or `None` if no coordinator has answered yet.
+    /// The obligations at stake, or `None` if no coordinator has answered yet.
     pub exposure: Option<Exposure>,
     /// Whether the worker postpones the machine's idle sleep.
     pub keeps_awake: bool,

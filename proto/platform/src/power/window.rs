@@ -1,6 +1,6 @@
 //! The hidden window to which Windows announces sleep and the end of the session.
 //!
-//! It is a top-level window, because a message-only window receives no broadcasts. Windows proceeds as
+//! The window is top-level, because a message-only window receives no broadcasts. Windows proceeds as
 //! soon as a message has been answered, so the window delays its answer while the process reacts.
 
 #![allow(unsafe_code)]
