@@ -51,4 +51,4 @@ configMapGenerator:
 images:
   - name: localhost/matrixai
     newName: registry.example/matrixai
-    newTag: 0.1.0
+    newTag: 0.2.0
