@@ -237,7 +237,7 @@ fn details_line(job: &v1::Job, proof: Option<&Path>) -> Option<String> {
             matrixai_platform::console::quote(&directory.display().to_string())
         ),
         None if JobState::of(job) == JobState::Settled => format!(
-            "matrixai proof make DIR --job {} && matrixai proof show DIR",
+            "matrixai proof make DIR --job {}\n          matrixai proof show DIR",
             short_id(&job.id)
         ),
         None => return None,
@@ -343,6 +343,13 @@ mod tests {
             "",
         ];
         assert_eq!(Vec::from_iter(text.lines().take(expected.len())), expected);
+    }
+
+    #[test]
+    fn two_suggested_commands_have_a_line_each() {
+        let text = details_line(&settled(), None).unwrap_or_default();
+        assert!(text.starts_with("Details   matrixai proof make DIR --job abab"), "{text}");
+        assert!(text.ends_with("abab\n          matrixai proof show DIR\n"), "{text}");
     }
 
     #[test]

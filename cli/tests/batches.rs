@@ -84,7 +84,10 @@ fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
     user.stdout_of("stop infer", "");
 
     let collected = user.stdout_of("infer --out answers --detach --yes", "");
-    assert!(collected.contains("--yes   # orders the missing answers"), "{collected}");
+    assert!(
+        collected.contains("--yes\n          This command orders the missing answers."),
+        "{collected}"
+    );
     let waited = user.run("infer --out answers", "");
     assert!(waited.status == 1 && waited.stderr.contains("nothing more was ordered"), "{waited:?}");
     assert_eq!(jobs(), 1);

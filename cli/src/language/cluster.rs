@@ -222,9 +222,10 @@ pub(crate) async fn follow_job(
     let scoring_note = submitted.as_ref().ok().and_then(|job| scoring::note(job, directory));
     output::note(&scoring_note.unwrap_or_else(|| {
         format!(
-            "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  \
-             matrixai proof make {} --job {short}   # once it is done",
-            directory.display()
+            "Job {short} keeps running if you close this terminal. The first command below \
+             stops it, and the second downloads its result once it is done.\n  \
+             matrixai stop {short}\n  matrixai proof make {} --job {short}",
+            matrixai_platform::console::quote(&directory.display().to_string())
         )
     }));
     if submitted?.encryption().is_some() {

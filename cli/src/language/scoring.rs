@@ -15,8 +15,9 @@ pub(super) fn note(job: &v1::Job, directory: &Path) -> Option<String> {
     let short = short_id(&job.id);
     Some(format!(
         "Job {short} needs this command for its rewards. Without it, the machines are paid to wait until \
-         the time limit.\n  matrixai train --attach {short} --out {} --reward ...   # to continue",
-        directory.display()
+         the time limit. To continue after an interruption, run:\n  \
+         matrixai train --attach {short} --out {} --reward ...",
+        matrixai_platform::console::quote(&directory.display().to_string())
     ))
 }
 

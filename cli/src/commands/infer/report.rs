@@ -136,7 +136,8 @@ pub(super) fn print(
                 Some(budget) => format!("--budget {}", money::mai(budget)),
                 None => "--yes".to_owned(),
             };
-            format!("matrixai infer --out {directory} {consent}   # orders the missing answers")
+            let effect = line("", "This command orders the missing answers.");
+            format!("matrixai infer --out {directory} {consent}\n{effect}")
         }
     };
     lines.extend((failed < requests).then(|| line("Next", &next)));
