@@ -403,7 +403,7 @@ async fn run_worker(
     let mut declaration =
         Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
     let mut status = availability::watch_status(data.clone(), config.rest)
-        .map_err(|error| Error::System("listen for the machine's sleep", error))?;
+        .map_err(|error| Error::System("monitor the machine's availability", error))?;
     let reporting = (data, config.rest.keep_awake_s);
     let paid_work =
         StatusReporter::start(reporting, (&env, &clock), status.clone(), stopped.clone());

@@ -1,13 +1,16 @@
 //! Polls the conditions under which the owner wants the machine back, and derives the worker's status.
+//!
+//! The polls run on threads of their own. The runtime's pool for blocking calls ends an idle thread sooner
+//! than the next poll is due, so each poll there would start a new thread.
 
 use super::{AvailabilityCommand, Urgency, WorkerStatus, read_command};
-use crate::{artifacts::blocking, config::PauseConfig, hardware::free_disk};
+use crate::{config::PauseConfig, hardware::free_disk};
 use matrixai_platform::{
     activity,
     power::{self, PowerState},
 };
-use std::{io, path::PathBuf, time::Duration};
-use tokio::{sync::watch, time::sleep};
+use std::{io, path::PathBuf, thread, time::Duration};
+use tokio::sync::watch;
 
 /// The interval at which the conditions are checked. It is most of the time between the owner's input and
 /// the end of computation.
@@ -59,47 +62,52 @@ struct Policy {
 /// dropped.
 ///
 /// # Errors
-/// Fails if the system's announcements of sleep cannot be received.
+/// Fails if the system's announcements of sleep cannot be received, or a thread cannot be started.
 pub(crate) fn watch_status(
     data: PathBuf,
     settings: PauseConfig,
 ) -> io::Result<watch::Receiver<WorkerStatus>> {
-    let (mut power, queried) = (power::watch_state()?, watch_queries(settings));
-    let read = move |power: PowerState, queried: Queried| {
-        let data = data.clone();
-        move || Conditions { power, queried, ..Conditions::read(&data, &settings) }
+    let (power, queried) = (power::watch_state()?, watch_queries(settings)?);
+    let (mut announcements, mut policy) = (power.clone(), Policy { settings, ..Policy::default() });
+    let mut check = move || {
+        let (power, queried) = (*power.borrow(), *queried.borrow());
+        policy.status(&Conditions { power, queried, ..Conditions::read(&data, &settings) })
     };
-    let mut policy = Policy { settings, ..Policy::default() };
-    let first = read(*power.borrow(), *queried.borrow());
-    let (sender, receiver) = watch::channel(policy.status(&first()));
-    tokio::spawn(async move {
+    let (sender, receiver) = watch::channel(check());
+    let poller = thread::Builder::new().name("availability".to_owned()).spawn(move || {
         while !sender.is_closed() {
-            tokio::select! {
-                () = sleep(POLL_INTERVAL) => {}
-                Ok(()) = power.changed() => {}
-            }
-            let reading = read(*power.borrow(), *queried.borrow());
-            let now = policy.status(&blocking(reading).await);
+            thread::park_timeout(POLL_INTERVAL);
+            let now = check();
             sender.send_if_modified(|status| std::mem::replace(status, now) != now);
+        }
+    })?;
+    tokio::spawn(async move {
+        while announcements.changed().await.is_ok() {
+            poller.thread().unpark();
         }
     });
     Ok(receiver)
 }
 
-fn watch_queries(settings: PauseConfig) -> watch::Receiver<Queried> {
+fn watch_queries(settings: PauseConfig) -> io::Result<watch::Receiver<Queried>> {
     let query = move || Queried {
         is_desktop_busy: settings.pause_while_used_s > 0 && activity::is_desktop_busy(),
         is_gpu_used: settings.pause_for_gpu_programs && activity::is_gpu_used_by_others(),
         is_metered: settings.pause_on_metered && activity::is_network_metered(),
     };
     let (sender, receiver) = watch::channel(query());
-    tokio::spawn(async move {
-        while !sender.is_closed() {
-            sleep(QUERY_INTERVAL).await;
-            sender.send_replace(blocking(query).await);
-        }
-    });
-    receiver
+    if settings.pause_while_used_s > 0
+        || settings.pause_for_gpu_programs
+        || settings.pause_on_metered
+    {
+        thread::Builder::new().name("activity".to_owned()).spawn(move || {
+            while !sender.is_closed() {
+                thread::sleep(QUERY_INTERVAL);
+                sender.send_replace(query());
+            }
+        })?;
+    }
+    Ok(receiver)
 }
 
 impl Conditions {
@@ -180,8 +188,11 @@ fn minute_of_day() -> u16 {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::availability::{set_availability, wait_for_status};
+    use std::sync::mpsc;
 
     fn policy(pause_while_used_s: u32) -> Policy {
         let settings =
@@ -191,6 +202,25 @@ mod tests {
 
     fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
+    }
+
+    #[test]
+    fn a_command_is_noticed_without_starting_a_thread_of_the_runtime() {
+        let (data, (started, starts)) = (tempfile::tempdir().unwrap(), mpsc::channel());
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .on_thread_start(move || started.send(()).unwrap())
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let mut status = watch_status(data.path().to_owned(), PauseConfig::default()).unwrap();
+            assert!(status.borrow().may_run());
+            set_availability(data.path(), AvailabilityCommand::Pause).unwrap();
+            let paused = wait_for_status(&mut status, |now| !now.may_run());
+            tokio::time::timeout(seconds(60), paused).await.unwrap();
+            assert_eq!(status.borrow().urgency(), Some(Urgency::Graceful));
+        });
+        assert_eq!(starts.try_iter().count(), 0);
     }
 
     #[test]
