@@ -36,6 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The parts of the worker that a runner needs.
 type Worker<'a> = (&'a Arc<RunnerEnv>, &'a Arc<ArrayEnv>, &'a Arc<Clock>);
+/// The newest list of the machine's disputes and openings.
+type Stakes = watch::Receiver<v1::ListDisputesReply>;
 
 /// The runner of one move, which is cancelled when this value is dropped.
 struct RunningMove(Runners);
@@ -54,41 +56,63 @@ pub(crate) async fn wait(
     env.compute.set_paused(true);
     // All tasks of the session have been cancelled, so only moves can compute from now on.
     env.compute.budget().lift_halt();
+    let (polled, stakes) = watch::channel(v1::ListDisputesReply::default());
     tokio::select! {
         biased;
         () = availability::wait_for_status(status, WorkerStatus::may_run) => {}
-        never = play(worker) => match never {},
+        never = poll(env, &polled) => match never {},
+        never = play(worker, stakes.clone()) => match never {},
         // A move can take longer than an opening may wait.
-        never = open_traces(env, clock) => match never {},
+        never = open_traces(env, clock, stakes) => match never {},
     }
     env.compute.set_paused(false);
 }
 
-async fn play(worker @ (env, _, clock): Worker<'_>) -> Infallible {
+/// Reads what is at stake for both the moves and the openings, and waits for neither.
+async fn poll(env: &RunnerEnv, polled: &watch::Sender<v1::ListDisputesReply>) -> Infallible {
     let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
     loop {
-        let mut interval = POLL_INTERVAL;
-        for key in turns(env, machine).await {
+        polled.send_replace(at_stake(env, machine).await);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for a poll whose result this receiver has not seen. The result may be out of date, so each of its
+/// assignments must be endorsed before use.
+async fn next_poll(stakes: &mut Stakes) -> v1::ListDisputesReply {
+    stakes.changed().await.expect("the sender outlives the futures that wait for it");
+    stakes.borrow_and_update().clone()
+}
+
+async fn play(worker @ (env, _, clock): Worker<'_>, mut stakes: Stakes) -> Infallible {
+    let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
+    let mut has_moved = false;
+    loop {
+        let listed = if std::mem::take(&mut has_moved) {
+            sleep(NEXT_ROUND_INTERVAL).await;
+            at_stake(env, machine).await
+        } else {
+            next_poll(&mut stakes).await
+        };
+        for key in turns(listed.disputes, machine) {
             let assignment = endorsed(env, machine, key).await;
             if let Some(assignment) = assignment.filter(|of| matches!(of.task, Task::Dispute(_))) {
                 set_clock(env, clock).await;
                 make_move(worker, assignment).await;
-                interval = NEXT_ROUND_INTERVAL;
+                has_moved = true;
             }
         }
-        sleep(interval).await;
     }
 }
 
-async fn open_traces(env: &RunnerEnv, clock: &Clock) -> Infallible {
+async fn open_traces(env: &RunnerEnv, clock: &Clock, mut stakes: Stakes) -> Infallible {
     let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
     loop {
-        let keys = BTreeSet::from_iter(at_stake(env, machine).await.openings);
+        let keys = BTreeSet::from_iter(next_poll(&mut stakes).await.openings);
         if !keys.is_empty() {
             set_clock(env, clock).await;
             join_all(keys.into_iter().map(|key| open_trace(env, machine, key))).await;
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -108,7 +132,7 @@ async fn at_stake(env: &RunnerEnv, machine: [u8; 20]) -> v1::ListDisputesReply {
 }
 
 /// Returns the keys of the assignments of the moves that the machine has to make.
-async fn turns(env: &RunnerEnv, machine: [u8; 20]) -> BTreeSet<String> {
+fn turns(disputes: Vec<v1::Dispute>, machine: [u8; 20]) -> BTreeSet<String> {
     let is_turn = |dispute: &v1::Dispute| {
         let mut parties = [&dispute.defender, &dispute.challenger].into_iter().flatten();
         dispute.stage == "playing"
@@ -116,7 +140,7 @@ async fn turns(env: &RunnerEnv, machine: [u8; 20]) -> BTreeSet<String> {
     };
     let key =
         |dispute: v1::Dispute| format!("dispute/{}/{}", hex::encode(&dispute.id), dispute.hearing);
-    at_stake(env, machine).await.disputes.into_iter().filter(is_turn).map(key).collect()
+    disputes.into_iter().filter(is_turn).map(key).collect()
 }
 
 /// Returns the assignment with this key, if the voters agree that the machine has it.
