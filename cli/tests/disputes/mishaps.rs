@@ -1,4 +1,4 @@
-//! An honest machine loses nothing to a pause, a full store or a damaged file, and regains what an outage
+//! An honest machine loses nothing to a pause, a short sleep, a full store or a damaged file, and regains what an outage
 //! has cost it.
 
 use super::{
@@ -9,8 +9,9 @@ use super::{
 use crate::{
     cheating::status,
     harness::{
-        Cluster,
+        Cluster, DEADLINE,
         machine::{Behaviour, Machine},
+        minor,
         trainings::Trainings,
         until,
     },
@@ -19,7 +20,12 @@ use crate::{
 };
 use matrixai_proto::v1::{assignment::Task, command::Kind};
 use serde_json::Value;
-use std::{fs, io::Write as _, sync::Arc};
+use std::{
+    fs,
+    io::Write as _,
+    process::Stdio,
+    sync::{Arc, mpsc},
+};
 use tokio::sync::Semaphore;
 
 /// The limit of the store and its reserve for evidence, in bytes.
@@ -39,6 +45,97 @@ impl<B: Behaviour> Behaviour for Delayed<B> {
             machine.store_for(dispute.to_vec(), vec![0; self.2]).await;
         }
     }
+}
+
+/// A lying verifier that announces its first check of an answer, and waits for a permit before it objects.
+struct PatientSlanderer {
+    received: mpsc::Sender<()>,
+    release: Arc<Semaphore>,
+}
+
+impl Behaviour for PatientSlanderer {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
+        if matches!(task, Task::CheckAnswer(_)) && !self.release.is_closed() {
+            self.received.send(()).unwrap();
+            self.release.acquire().await.unwrap().forget();
+            self.release.close();
+        }
+        Slanderer.respond(machine, task).await
+    }
+}
+
+/// Waits for a dispute in which the first worker is the defender and satisfies `holds`, and returns it.
+fn await_defence(market: &Market, what: &str, holds: fn(&Value) -> bool) -> Value {
+    let machine = market.machine(0);
+    let find = |cluster: &Cluster| {
+        let disputes = cluster.run(&["dispute", "list", "--machine", &machine]);
+        let is_wanted =
+            |of: &&Value| of["defender"]["machine"] == machine && holds(&of["defender"]);
+        disputes.as_array().unwrap().iter().find(is_wanted).cloned()
+    };
+    market.cluster.until(what, |cluster| find(cluster).is_some());
+    find(&market.cluster).unwrap()
+}
+
+/// Returns the money of the first worker's owner, including what is reserved.
+fn funds(market: &Market) -> i128 {
+    let lines = market.cluster.run(&["account", "statement", "--all", "--key=trainer-1.key"]);
+    let change = |line: &Value| minor(&line["balance_change"]) + minor(&line["held_change"]);
+    lines.as_array().unwrap().iter().map(change).sum()
+}
+
+#[test]
+fn a_provider_that_sleeps_when_a_dispute_opens_wins_it_after_waking() {
+    let mut market = Market::new(&["0.3"; 2], 4);
+    let ((received, has_check), release) = (mpsc::channel(), Arc::new(Semaphore::new(0)));
+    market.script(1, PatientSlanderer { received, release: Arc::clone(&release) });
+    let (cluster, placement, before) = (&market.cluster, market.placement(0, 1), funds(&market));
+    let line = format!("{INFER} --out answers --machines 1 {placement} --yes --key buyer.key");
+    let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
+    let mut client = command.stdout(Stdio::null()).spawn().unwrap();
+    has_check.recv_timeout(DEADLINE).unwrap();
+    cluster.workers[0].freeze();
+    cluster.until("the provider is offline", |_| status(cluster, &market.machine(0)) == "offline");
+
+    release.add_permits(1);
+    let waiting = await_defence(&market, "the provider has to move", |of| of["due_ms"].is_u64());
+    assert!(waiting["rounds"][0]["defender"].is_null(), "{waiting}");
+
+    cluster.workers[0].thaw();
+    let won = market.assert_lost(1);
+    assert!(won["defender"]["silent"] == false && won["escrow"].is_null(), "{won}");
+    market.assert_bisected(&won);
+    assert!(client.wait().unwrap().success());
+    assert!(funds(&market) >= before);
+    market.assert_unharmed(0);
+}
+
+/// A round about an answer allows half an hour for loading the model, so this test uses a training. Such a
+/// dispute opens only after the provider has opened its trace, so the sleep begins just after that.
+#[test]
+fn a_provider_that_sleeps_beyond_its_clock_loses_at_most_the_pay_and_the_cost() {
+    let mut market = Market::new(&["0.3"; 2], 2);
+    let release = Arc::new(Semaphore::new(0));
+    // The clocks then hold only the allowance for each round.
+    market.cluster.run(&["admin", "outage", "0s", "--key", "operator.key"]);
+    market.script(1, Delayed(Slanderer, Arc::clone(&release), 1));
+    let (cluster, before) = (&market.cluster, funds(&market));
+    let job = hex::encode(market.submit_table(0, 1));
+    cluster.wait_for_event("job.disputed", &job);
+    cluster.workers[0].freeze();
+    release.add_permits(1);
+
+    let lost = await_defence(&market, "the provider loses by silence", |of| of["silent"] == true);
+    assert!(lost["verdict"] == "defender_lost" && lost["defender"]["convicted"] == false, "{lost}");
+    assert_eq!(lost["escrow"]["machine"], market.machine(0), "{lost}");
+    assert_eq!(status(cluster, &market.machine(0)), "offline");
+    // `before` includes the deposit, and none of the job's pay.
+    assert!(funds(&market) >= before - minor(&lost["cost"]), "{lost}");
+
+    cluster.workers[0].thaw();
+    assert_convicted(cluster, &market.machine(1));
+    cluster.wait_for_event("job.vindicated", &job);
+    market.assert_unharmed(0);
 }
 
 #[test]
