@@ -58,8 +58,11 @@ pub(crate) fn check_supported(
     request: &v1::InferenceRequest,
 ) -> ApiResult<()> {
     if model.may_have_older_workers() && needs_current_worker(request) {
-        let message = "This model's machines may have older workers, which lack `min_p`, `repetition_penalty`, and \
-                       schemas or stop sequences after reasoning. Start the server with --where 'disputes == \"yes\"'.";
+        let query = matrixai_platform::console::quote(r#"disputes == "yes""#);
+        let message = format!(
+            "This model's machines may have older workers, which lack `min_p`, `repetition_penalty`, and \
+             schemas or stop sequences after reasoning. Start the server with --where {query}."
+        );
         return Err(ApiError::of_param("unsupported_model", "model", message));
     }
     Ok(())

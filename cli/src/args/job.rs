@@ -552,10 +552,13 @@ pub(crate) struct FetchArgs {
 
 /// Parses a number of GPUs. Other schedulers take a model here too, so the error explains how to
 /// choose one.
-pub(super) fn parse_gpus(text: &str) -> Result<f64, &'static str> {
+pub(super) fn parse_gpus(text: &str) -> Result<f64, String> {
     text.parse().map_err(|_| {
-        "expected a number such as 1 or 0.5. To choose a model, give its full name in a query, as \
-         in --gpus 1 --where 'gpu_model == \"A100-SXM4-80GB\"'"
+        let query = matrixai_platform::console::quote(r#"gpu_model == "A100-SXM4-80GB""#);
+        format!(
+            "expected a number such as 1 or 0.5. To choose a model, give its full name in a \
+             query, as in --gpus 1 --where {query}"
+        )
     })
 }
 

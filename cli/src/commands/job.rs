@@ -70,9 +70,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             if file.extension().is_some_and(|ending| {
                 TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table))
             }) {
-                let table = file.display();
+                let table = file.display().to_string();
+                let quoted = matrixai_platform::console::quote(&table);
                 return Err(Error::usage(format!(
-                    "{table} is a table, not a job file: `matrixai train --data {table} --label \
+                    "{table} is a table, not a job file: `matrixai train --data {quoted} --label \
                      COLUMN`"
                 )));
             }

@@ -196,10 +196,11 @@ async fn warn_about_unusable_machines(client: &Client, agreements: &[v1::Agreeme
             ));
             continue;
         }
+        let query = format!("programs == \"{RENTERS}\"");
+        let query = matrixai_platform::console::quote(&query);
         output::note(&format!(
             "machine {machine} runs no program of yours, but you still pay for it: `order end \
-             {agreement}` ends the rental, and --where 'programs == \"{RENTERS}\"' selects \
-             machines that do"
+             {agreement}` ends the rental, and --where {query} selects machines that do"
         ));
     }
 }

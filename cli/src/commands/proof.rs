@@ -19,6 +19,7 @@ use matrixai_client::{
 use matrixai_infer::{
     Recomputation, is_batch_directory, is_staged_training_directory, save_training_records,
 };
+use matrixai_platform::console::quote;
 use matrixai_views::VerifiedJob;
 use serde_json::json;
 use std::path::Path;
@@ -115,7 +116,8 @@ async fn complete_staged_training(context: &CliContext, folder: &Path) -> Result
     let jobs = save_training_records(&context.client().await?, folder).await?;
     let (jobs, name) = (jobs.iter().map(hex::encode).collect::<Vec<_>>(), folder.display());
     output::show(context.format, &json!({ "jobs": jobs, "folder": name.to_string() }), || {
-        format!("The proof is complete, and `matrixai proof verify {name}` checks it.")
+        let name = name.to_string();
+        format!("The proof is complete, and `matrixai proof verify {}` checks it.", quote(&name))
     });
     Ok(())
 }
@@ -169,7 +171,11 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
         let tasks = WasmReceipt(folder).save(&client, &id).await?;
         let value = json!({ "job": hex::encode(id), "folder": name.to_string(), "tasks": tasks });
         output::show(context.format, &value, || {
-            format!("The receipt is saved, and `matrixai proof verify {name}` replays it.")
+            let name = name.to_string();
+            format!(
+                "The receipt is saved, and `matrixai proof verify {}` replays it.",
+                quote(&name)
+            )
         });
         return Ok(());
     }

@@ -303,8 +303,8 @@ fn secrets(spec: &ArraySpec) -> Result<Vec<u8>> {
         if name.contains('=') {
             return Err(Error::usage(
                 "--secret takes a name, not NAME=VALUE, because a command line is visible to \
-                 other users and in the shell's history. Run `export NAME=…`, then use --secret \
-                 NAME",
+                 other users and in the shell's history. Set the environment variable NAME, then \
+                 use --secret NAME",
             ));
         }
         let value =

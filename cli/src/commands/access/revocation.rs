@@ -3,7 +3,7 @@
 use crate::{commands::CliContext, output};
 use matrixai_client::{
     Client, Result, Signer,
-    format::{command_line, count, short_id},
+    format::{count, short_id},
     rpc::refusal,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -100,9 +100,9 @@ fn describe(names: &[String], work: &v1::ListMemberWorkReply, is_cancelled: bool
     if *work == Default::default() {
         text += "No job, order or rental is left open.";
     } else if !is_cancelled {
-        let words = ["matrixai", "access", "revoke", &names[0], "--cancel-jobs"].map(str::to_owned);
+        let name = matrixai_platform::console::quote(&names[0]);
         let each = if names.len() > 1 { ", and likewise for each other name" } else { "" };
-        text += &format!("To end them, run `{}`{each}.", command_line(&words));
+        text += &format!("To end them, run `matrixai access revoke {name} --cancel-jobs`{each}.");
     }
     text
 }
