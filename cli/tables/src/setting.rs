@@ -65,13 +65,20 @@ impl Setting {
 }
 
 /// Formats a command-line option. The value comes from a table and may be pasted into a shell, so
-/// anything but a plain word is quoted.
+/// anything but a plain word is quoted. Double quotation marks are preferred, because cmd.exe has no
+/// others, unless a POSIX shell, PowerShell or cmd.exe would interpret a character between them.
 fn option(key: &str, value: &str) -> String {
     let is_plain =
         !value.is_empty() && value.chars().all(|c| c.is_alphanumeric() || "-_.,/".contains(c));
     let separator = if value.starts_with('-') { '=' } else { ' ' };
-    let value =
-        if is_plain { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) };
+    let is_literal = |c: char| !c.is_control() && !r#""“”„$`\!%"#.contains(c);
+    let value = if is_plain {
+        value.to_owned()
+    } else if value.chars().all(is_literal) {
+        format!("\"{value}\"")
+    } else {
+        format!("'{}'", value.replace('\'', r"'\''"))
+    };
     format!("--{}{separator}{value}", key.replace('_', "-"))
 }
 
@@ -85,6 +92,11 @@ mod tests {
             (Setting::Label(LabelColumn::Number(2)), "label = 2", "--label 2"),
             (Setting::Dates(DateOrder::DayFirst), "dates = \"day first\"", "--dates day-first"),
             (Setting::Missing("-999".into()), "missing = [\"-999\"]", "--missing=-999"),
+            (
+                Setting::Keep("R&D's cost".into()),
+                "keep = [\"R&D's cost\"]",
+                "--keep \"R&D's cost\"",
+            ),
             (
                 Setting::LeaveOut("it's $(x)".into()),
                 "leave_out = [\"it's $(x)\"]",
