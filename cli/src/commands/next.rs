@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 /// The facts about the user's account on which the advice is based.
 #[derive(Debug, Default)]
 struct Situation {
-    /// The command that would make this computer a worker.
-    join: String,
+    /// The command that would make this computer a worker, if its worker can run programs.
+    join: Option<String>,
     /// The account's balance, in minor units of money.
     balance: u128,
     /// The earnings of the account's machines that are still locked, in minor units of money.
@@ -49,6 +49,8 @@ pub(crate) async fn run(context: &CliContext) -> Result<()> {
                 let join = format!(
                     "matrixai worker --join {cluster} --data mine --owner {key} --programs owner"
                 );
+                // Only a full build for Linux runs programs, and only that build has the coordinator.
+                let join = cfg!(coordinator).then_some(join);
                 advice(&Situation { join, ..situation(&client, &account).await? })
             }
             None => no_account(&context.key.display().to_string()),
@@ -99,7 +101,7 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     });
     let (balance, locked) = (units(&account.balance), units(&account.locked));
     Ok(Situation {
-        join: String::new(),
+        join: None,
         balance,
         locked,
         is_backed: client.backing().await?.is_some(),
@@ -164,11 +166,12 @@ fn advice(situation: &Situation) -> Vec<String> {
         lines.push(line.to_owned());
     }
     if situation.lacks_machine && situation.machine.is_none() {
-        lines.push(
-            "No machine runs programs for you now. Start a worker here, or rent a machine:"
-                .to_owned(),
-        );
-        lines.push(format!("  {}", situation.join));
+        let remedy = match situation.join {
+            Some(_) => "Start a worker here, or rent a machine",
+            None => "Rent a machine",
+        };
+        lines.push(format!("No machine runs programs for you now. {remedy}:"));
+        lines.extend(situation.join.iter().map(|join| format!("  {join}")));
     }
     lines.push(match situation.lacks_machine {
         true => "  matrixai run --rent 1 --price market --for 5min --total 1 -- PROGRAM".to_owned(),
@@ -199,7 +202,7 @@ mod tests {
     #[test]
     fn the_next_step_is_named_in_ten_lines() {
         let stuck = Situation {
-            join: "matrixai worker --join 127.0.0.1:7600".to_owned(),
+            join: Some("matrixai worker --join 127.0.0.1:7600".to_owned()),
             balance: 0,
             lacks_machine: true,
             can_train: true,
@@ -230,6 +233,12 @@ mod tests {
     }
 
     #[test]
+    fn a_computer_that_cannot_run_programs_is_advised_to_rent() {
+        let text = advice(&Situation { lacks_machine: true, ..Situation::default() }).join("\n");
+        assert!(text.contains("Rent a machine:\n  matrixai run --rent"), "{text}");
+    }
+
+    #[test]
     fn a_machine_owner_gets_advice_for_the_machine() {
         let subcommand = |status: &str, is_offered| {
             let machine = v1::Machine {
@@ -254,7 +263,7 @@ mod tests {
         let rented = advice(&Situation {
             machine,
             lacks_machine: true,
-            join: "worker".to_owned(),
+            join: Some("worker".to_owned()),
             ..Situation::default()
         });
         assert!(!rented.join("\n").contains("worker"), "{rented:?}");
