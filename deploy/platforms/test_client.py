@@ -172,6 +172,15 @@ def test_openssh_connects_through_the_installed_block(client: Program) -> None:
     assert b"Host key verification failed" in openssh.attempt("box", "true").stderr
 
 
+def test_the_block_of_a_job_that_is_named_like_a_device_gets_a_file(client: Program) -> None:
+    client.text("run", "--name=aux", "--detach", "--", "sleep", str(DEADLINE_S))
+    script = f'@set "USERPROFILE=%CD%"\r\n@"{client.path(Path(client.command[-1]))}" ssh --install-config aux\r\n'
+    (client.home / "install.bat").write_text(script)
+    replace(client, command=["wine", "cmd"]).text("/c", "install.bat")
+    (block,) = (client.home / ".ssh/matrixai").glob("aux-*.conf")
+    assert "Host aux\n" in block.read_text()
+
+
 def test_a_rented_workspace_forwards_a_port(network: Network, windows: Program) -> None:
     image = runpy.run_path(str(REPOSITORY / "sdk/python/tests/images.py"))["busybox_image"](windows.home / "box.tar")
     network.offer({"seller": network.add_worker("seller", None, "--programs=renters")})

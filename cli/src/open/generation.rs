@@ -87,6 +87,6 @@ async fn download(client: &Client, job: &v1::Job, directory: &Path) -> Result<()
     proof::make(client, job, &partial).await?;
     // The proof holds the training data and several checkpoints, which generation does not need.
     fs::remove_dir_all(partial.join("proof"))
-        .and_then(|()| fs::rename(&partial, directory))
+        .and_then(|()| matrixai_platform::fs::rename(&partial, directory))
         .map_err(|error| Error::local(&format!("write {}", directory.display()), error))
 }

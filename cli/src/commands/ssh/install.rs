@@ -6,6 +6,7 @@ use matrixai_files::{PRIVATE, Replacement, Survives};
 use matrixai_platform::{
     dirs,
     fs::{canonicalize, create_private_dir_all},
+    names::NameRules,
 };
 use std::{
     fs, io,
@@ -25,7 +26,8 @@ pub(super) fn user_config() -> Option<PathBuf> {
 /// Fails if a file cannot be read or written. `config` is then unchanged.
 pub(super) fn install(config: &Path, host: &str, block: &str) -> Result<PathBuf> {
     let directory = config.with_file_name("matrixai");
-    let file = directory.join(format!("{host}.conf"));
+    // Windows would take `aux.conf` for a device.
+    let file = directory.join(NameRules::LOCAL.local_name(&format!("{host}.conf")));
     let created = create_private_dir_all(&directory);
     created
         .and_then(|()| replace(&file, format!("{block}\n").as_bytes()))
