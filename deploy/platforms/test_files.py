@@ -187,6 +187,17 @@ def test_a_pattern_with_backslashes_selects_the_files_that_it_does_on_linux(linu
     assert read(linux.home / "model")["model.safetensors"] == read(windows.home / "model")["model.safetensors"]
 
 
+def test_an_adapter_is_continued_in_its_own_directory(linux: Program, windows: Program) -> None:
+    """Windows cannot replace the initial adapter's file while it is mapped."""
+    for program in (linux, windows):
+        write(program.home, {"chats.jsonl": CHATS.encode()})
+        linux.json(*TINY, "--data=chats.jsonl", "--out=base", cwd=program.home)
+        for start in ("--model=base", "--adapter=adapter"):
+            program.json("train", "--here", start, "--data=chats.jsonl", "--steps=2", "--out=adapter")
+    adapters = [read(program.home / "adapter")["adapter_model.safetensors"] for program in (linux, windows)]
+    assert adapters[0] == adapters[1]
+
+
 def test_a_reward_command_runs_in_the_shell_of_windows(linux: Program, windows: Program) -> None:
     write(windows.home, {"chats.jsonl": CHATS.encode(), "my rewards.txt": b"[0, 1, 0, 1, 0, 1, 0, 0]\r\n"})
     linux.json(*TINY, "--data=chats.jsonl", "--out=base", cwd=windows.home)

@@ -23,12 +23,16 @@ impl LanguageJob {
         load(self.language(), &self.initial_weights, seed, threads)
     }
 
-    /// Maps the file of the adapter from which the job continues, if it has one.
+    /// Reads the file of the adapter from which the job continues, if it has one.
+    ///
+    /// The result is a copy in memory, because the training may replace the file, and Windows cannot
+    /// replace a mapped one.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn initial_adapter(&self) -> Result<Option<WeightFile>> {
-        self.initial_weights.adapter.as_deref().map(super::source::map_weights).transpose()
+        let mapped = self.initial_weights.adapter.as_deref().map(super::source::map_weights);
+        Ok(mapped.transpose()?.map(|file| WeightFile::from(file.bytes().to_vec())))
     }
 }
 
