@@ -114,6 +114,11 @@ def test_login_stores_a_context_that_a_worker_uses(linux: Program, windows: Prog
             assert press_ctrl_c(worker) == 0
 
 
+def test_a_detached_worker_comes_online(network: Network, windows: Program) -> None:
+    network.add_worker("owner", windows, "--detached")
+    until("the machine is online", lambda: [row["status"] != "offline" for row in network.market()] == [True])
+
+
 def test_run_carries_bytes_and_the_exit_status(client: Program) -> None:
     done = client.attempt("run", "--", "sh", "-c", "cat; echo 'zürich' >&2; exit 3", stdin=BINARY)
     assert (done.returncode, done.stdout) == (3, BINARY)
@@ -218,6 +223,24 @@ def test_a_model_answers_on_linux_machines(network: Network, linux: Program, win
     with running(client, "--output=json", "serve", "--model", model, "--budget=5", "--yes", "--listen=127.0.0.1:0") as server:
         assert ask(json.loads(first_line(server))["base_url"], "grass") == "green"
         assert press_ctrl_c(server) == 0
+
+
+def test_an_encrypted_fine_tune_gives_the_adapter_of_linux(network: Network, linux: Program, windows: Program) -> None:
+    train_colours(linux)
+    chats = [json.dumps({"prompt": f"{number} and one?", "completion": str(number + 1)}) for number in range(48)]
+    (linux.home / "chats.jsonl").write_text("\n".join(chats))
+    network.offer({account: network.add_worker(account) for account in ("first", "second")})
+    owners = ",".join(network.run(account, "account", "show")["id"] for account in ("first", "second"))
+
+    def training(program: Program) -> list[str]:
+        files = [f"--model={program.path(linux.home / 'colours')}", f"--data={program.path(linux.home / 'chats.jsonl')}"]
+        return ["train", *files, "--steps=6", "--batch=6", "--seed=1", "--sync=step", "--out=adapter"]
+
+    linux.text(*training(linux), "--here")
+    buyer(network, windows).text(*training(windows), f"--trust={owners}", "--machines=2", "--budget=20", "--yes")
+    adapters = [(program.home / "adapter/adapter_model.safetensors").read_bytes() for program in (linux, windows)]
+    assert adapters[0] == adapters[1] and (windows.home / "adapter/proof/mask.key").is_file()
+    windows.text("proof", "verify", "--all", "adapter")
 
 
 def test_a_running_gateway_obeys_its_commands(linux: Program, windows: Program) -> None:

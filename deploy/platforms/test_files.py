@@ -105,6 +105,21 @@ def test_fetched_outputs_with_hostile_names_are_all_kept(lab: Network, windows: 
         assert '"out/a:b" is saved as "out/a_b-' in stderr and "out/link (it is a symbolic link" in stderr
 
 
+def test_an_encrypted_jobs_files_are_uploaded_and_downloaded(lab: Network, windows: Program) -> None:
+    # The large file has two parts.
+    large = os.urandom(17_000_000)
+    project = write(windows.home / "project", {"large.bin": large})
+    script = "mkdir out; cp large.bin out; printf small > out/a:b; echo done"
+    options = ["--trust=self", "--name=secret", "--input=large.bin", "--keep=out"]
+    stdout, _ = succeed(lab, windows, "run", *options, "--", "sh", "-c", script, cwd=project)
+    assert stdout.startswith("done\n")
+    assert "The job is encrypted" in succeed(lab, windows, "job", "status", "secret")[0]
+    succeed(lab, windows, "fetch", "secret", "--to=fetched")
+    files = read(windows.home / "fetched/out")
+    is_intact = files.pop("large.bin") == large
+    assert is_intact and [(name[:4], data) for name, data in files.items()] == [("a_b-", b"small")]
+
+
 def test_run_adds_no_program_to_the_current_directory(lab: Network, windows: Program) -> None:
     (project := windows.home / "project").mkdir()
     command = ["run", f"--image={busybox_image(project / 'box.tar')}", "--", "sh", "-c", "echo 1 | tee git.bat result"]
@@ -255,3 +270,42 @@ def test_the_hubs_cache_works_without_symbolic_links(hub: tuple[str, dict[str, b
     assert adapter(linux) == adapter(windows) == adapter(windows, HF_HUB_OFFLINE="1")
     weights = model / "snapshots" / COMMIT / "model.safetensors"
     assert not weights.is_symlink() and weights.samefile(model / "blobs" / blob)
+
+
+@pytest.fixture
+def bucket() -> Iterator[tuple[str, dict[str, bytes]]]:
+    """The address of an S3 server with the bucket `lab`, and its objects by their keys. It checks no signatures."""
+    objects: dict[str, bytes] = {}
+
+    def listing() -> bytes:
+        entries = [f"<Contents><Key>{key}</Key><ETag>1</ETag><Size>{len(data)}</Size></Contents>" for key, data in objects.items()]
+        return f'<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{"".join(entries)}</ListBucketResult>'.encode()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            url = urlsplit(self.path)
+            body = listing() if "list-type=2" in url.query else objects[unquote(url.path).removeprefix("/lab/")]
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}", objects
+        server.shutdown()
+
+
+def test_a_bucket_with_hostile_keys_gives_the_model_of_linux(bucket: tuple[str, dict[str, bytes]], linux: Program, windows: Program) -> None:
+    address, objects = bucket
+    lines = CHATS.encode().splitlines(keepends=True)
+    objects |= {f"chats/{name}.jsonl": b"".join(lines[at::4]) for at, name in enumerate(["10:30", "A", "a", "nul"])}
+    variables = {"AWS_ENDPOINT_URL": address, "AWS_ENDPOINT_URL_S3": address, "AWS_EC2_METADATA_DISABLED": "true"}
+    variables |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
+    variables |= {"AWS_CONFIG_FILE": "absent", "AWS_SHARED_CREDENTIALS_FILE": "absent", "NO_PROXY": "127.0.0.1"}
+
+    def weights(program: Program, out: str) -> bytes:
+        replace(program, variables=variables).json(*TINY, "--data=s3://lab/chats/", f"--out={out}")
+        return (program.home / out / "model.safetensors").read_bytes()
+
+    assert weights(linux, "model") == weights(windows, "downloaded") == weights(windows, "cached")
