@@ -43,6 +43,8 @@ pub(super) struct Records {
     /// The machine's status, as in [`v1::Machine`].
     status: String,
     rentals: Vec<v1::Agreement>,
+    /// Whether the owner has older rentals than those that were read.
+    has_older_rentals: bool,
     trainings: Vec<v1::Job>,
     disputes: Vec<v1::Dispute>,
 }
@@ -127,8 +129,8 @@ impl Records {
         let explained = market.explain_machine(request).await?.into_inner();
         let v1::Machine { owner: account, status, .. } = explained.machine.unwrap_or_default();
         // Earlier rentals are paid out before the current one, so they need not be listed.
-        let rentals = if let Some(current) = explained.agreement {
-            vec![current]
+        let (rentals, has_older_rentals) = if let Some(current) = explained.agreement {
+            (vec![current], false)
         } else {
             let request = v1::ListOrdersRequest {
                 account,
@@ -136,7 +138,8 @@ impl Records {
                 limit: RENTALS_MAX,
                 ..Default::default()
             };
-            market.list_orders(request).await?.into_inner().agreements
+            let page = market.list_orders(request).await?.into_inner();
+            (page.agreements, !page.next_cursor.is_empty())
         };
         let mut client = JobsClient::new(channel.clone()).max_decoding_message_size(JOB_BYTES_MAX);
         let mut trainings = Vec::new();
@@ -156,16 +159,28 @@ impl Records {
         let mut accounts = AccountsClient::new(channel.clone());
         let economy = accounts.get_economy(v1::GetEconomyRequest::default()).await?.into_inner();
         let dispute_window_ms = economy.dispute_s.saturating_mul(1_000);
-        Ok(Self { machine, dispute_window_ms, status, rentals, trainings, disputes })
+        Ok(Self {
+            machine,
+            dispute_window_ms,
+            status,
+            rentals,
+            has_older_rentals,
+            trainings,
+            disputes,
+        })
     }
 
-    pub(super) fn exposure(&self, now_ms: u64) -> Exposure {
+    /// Returns what is at stake. The deadline of the `earlier` reading stays in force if the rentals of
+    /// the owner's other machines have displaced this machine's from the page that was read.
+    pub(super) fn exposure(&self, now_ms: u64, earlier: Option<Exposure>) -> Exposure {
         let rentals = || self.rentals.iter().filter(|rental| rental.machine == self.machine);
         let rented_until_ms =
             rentals().filter(|rental| rental.closed.is_empty()).map(|rental| rental.end_ms).max();
+        let earlier = earlier.filter(|_| self.has_older_rentals && rentals().next().is_none());
         // A rental's results can be challenged for as long as any of its pay is locked.
         let deadlines = rentals()
             .map(|rental| rental.pay_ms)
+            .chain(earlier.and_then(|earlier| earlier.challengeable_until_ms))
             .chain(rented_until_ms.map(|end_ms| end_ms.saturating_add(self.dispute_window_ms)))
             .chain(self.trainings.iter().map(|job| self.challengeable_until_ms(job)));
         Exposure {
@@ -229,13 +244,29 @@ mod tests {
         let closed = v1::Agreement { closed: "buyer".into(), pay_ms: HOUR_MS, ..open.clone() };
         let paid = v1::Agreement { pay_ms: 0, ..closed.clone() };
         let foreign = v1::Agreement { machine: vec![2; 20], ..open.clone() };
-        let exposure = |rental| Records { rentals: vec![rental], ..records() }.exposure(1);
+        let exposure = |rental| Records { rentals: vec![rental], ..records() }.exposure(1, None);
         let all = [open, closed, paid, foreign].map(exposure);
         assert_eq!(all.map(|of| of.free_from_ms()), [3 * HOUR_MS, HOUR_MS, 0, 0].map(Some));
         let text = all[0].explain(1);
         assert!(text.contains("rented until 1970-01-01 02:00:00"), "{text}");
         assert!(text.contains("nothing from 1970-01-01 03:00:00"), "{text}");
         assert_eq!(all[0].explain(3 * HOUR_MS), "Switching off costs nothing now.");
+    }
+
+    #[test]
+    fn a_rental_that_newer_ones_have_displaced_from_the_page_stays_at_stake() {
+        let earlier = Exposure { challengeable_until_ms: Some(HOUR_MS), ..Exposure::default() };
+        for (machine, has_older_rentals, free_from_ms) in
+            [([2; 20], true, HOUR_MS), ([2; 20], false, 0), (MACHINE, true, 0)]
+        {
+            let paid = v1::Agreement {
+                machine: machine.into(),
+                closed: "buyer".into(),
+                ..Default::default()
+            };
+            let records = Records { rentals: vec![paid], has_older_rentals, ..records() };
+            assert_eq!(records.exposure(1, Some(earlier)).free_from_ms(), Some(free_from_ms));
+        }
     }
 
     #[test]
@@ -255,7 +286,7 @@ mod tests {
             (job("cancelled", 5, None), 10, Some(0)),
         ] {
             let records = Records { trainings: vec![job], ..records() };
-            assert_eq!(records.exposure(now_ms).free_from_ms(), free_from_ms);
+            assert_eq!(records.exposure(now_ms, None).free_from_ms(), free_from_ms);
             assert_eq!(records.is_at_stake(&[7; 20], now_ms), free_from_ms != Some(0));
         }
     }
@@ -279,7 +310,7 @@ mod tests {
                 escrow: Some(escrow),
                 ..Default::default()
             };
-            let exposure = Records { disputes: vec![dispute], ..records() }.exposure(0);
+            let exposure = Records { disputes: vec![dispute], ..records() }.exposure(0, None);
             assert_eq!(exposure.is_free(u64::MAX), !counts, "{stage} {verdict} {silent}");
         }
     }

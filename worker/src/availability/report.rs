@@ -166,7 +166,7 @@ impl StatusReporter {
             let records = Records::read(&self.coordinators, self.machine, &asked).await;
             let (now_ms, mut reading) = (self.now_ms(), *readings.borrow());
             if let Some(records) = &records {
-                reading.exposure = Some(records.exposure(now_ms));
+                reading.exposure = Some(records.exposure(now_ms, reading.exposure));
                 if records.is_busy() {
                     reading.busy_ms = now_ms;
                 }
