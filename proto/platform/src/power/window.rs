@@ -15,7 +15,10 @@ use std::{
 use windows_sys::{
     Win32::{
         Foundation::{HWND, LPARAM, LRESULT, WPARAM},
-        System::{LibraryLoader::GetModuleHandleW, Power::RegisterSuspendResumeNotification},
+        System::{
+            LibraryLoader::GetModuleHandleW, Power::RegisterSuspendResumeNotification,
+            Threading::SetProcessShutdownParameters,
+        },
         UI::WindowsAndMessaging::{
             CreateWindowExW, DEVICE_NOTIFY_WINDOW_HANDLE, DefWindowProcW, DispatchMessageW,
             GetMessageW, MSG, PBT_APMRESUMEAUTOMATIC, PBT_APMRESUMESUSPEND, PBT_APMSUSPEND,
@@ -28,6 +31,9 @@ use windows_sys::{
 /// The delays of the answers. Windows allows two seconds before sleep, and five at the end of a session.
 const SUSPEND_DELAY: Duration = Duration::from_millis(1_500);
 const SESSION_END_DELAY: Duration = Duration::from_secs(4);
+/// Windows ends the processes of a session from the highest level down, and the default is 0x280. A
+/// worker exits at once when its supervisor is ended, so it must get the announcement before that.
+const SHUTDOWN_LEVEL: u32 = 0x300;
 
 /// Starts the window's thread at the first call.
 pub(crate) fn listen() -> io::Result<()> {
@@ -71,6 +77,7 @@ fn create_window() -> io::Result<()> {
         }
         // Modern Standby is announced only to the windows that have asked for it.
         RegisterSuspendResumeNotification(window, DEVICE_NOTIFY_WINDOW_HANDLE);
+        SetProcessShutdownParameters(SHUTDOWN_LEVEL, 0);
     }
     Ok(())
 }
@@ -104,5 +111,21 @@ fn announce(state: PowerState, delay: Duration) {
     });
     if is_new {
         thread::sleep(delay);
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use windows_sys::Win32::System::Threading::GetProcessShutdownParameters;
+
+    #[test]
+    fn a_listener_is_ended_before_ordinary_processes() {
+        listen().unwrap();
+        let (mut level, mut flags) = (0, 0);
+        // SAFETY: Both references are valid.
+        unsafe { GetProcessShutdownParameters(&mut level, &mut flags) };
+        assert_eq!(level, SHUTDOWN_LEVEL);
     }
 }
