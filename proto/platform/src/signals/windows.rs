@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use super::{Hangup, Stop};
-use crate::win32::{self, wide};
+use crate::win32::{self, security::PrivateDescriptor, wide};
 use std::{
     io,
     os::windows::io::AsRawHandle as _,
@@ -53,7 +53,7 @@ impl Listener {
 }
 
 /// Returns the name of the event that asks a process to stop. It is global, so that a remote session
-/// of the same user reaches it too. Its default access list admits no other user.
+/// of the same user reaches it too. Its access list admits no other user.
 pub(crate) fn stop_event_name(pid: u32) -> Vec<u16> {
     wide(format!(r"Global\matrixai-stop-{pid}"))
 }
@@ -68,6 +68,9 @@ fn subscribe() -> io::Result<watch::Receiver<()>> {
     let name = stop_event_name(process::id());
     // SAFETY: The name ends with a zero, and the new handle has no other owner.
     let event = unsafe { win32::owned(CreateEventW(ptr::null(), 0, 0, name.as_ptr()))? };
+    // The default list of an elevated process admits the administrators instead of the user, whose
+    // ordinary commands could then not stop it. If this fails, the default list still protects it.
+    PrivateDescriptor::new().and_then(|private| private.apply(&event)).ok();
     let (sender, receiver) = watch::channel(());
     let notify = sender.clone();
     thread::Builder::new().name("stop-requests".to_owned()).spawn(move || {
