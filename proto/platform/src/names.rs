@@ -6,8 +6,9 @@
 //! the rules of every system are tested on every system.
 //!
 //! A client stores such a file under a substitute name ([`LocalNames`]), because names with a colon,
-//! such as timestamps, are common in outputs. A worker cannot rename a program's files, so it refuses
-//! them ([`NameRules::check_paths`]). Paths from other machines always have `/` as their separator.
+//! such as timestamps, are common in outputs. Code that reads existing files by such names, as from an
+//! image's directory, refuses them instead ([`NameRules::check_paths`]). Paths from other machines
+//! always have `/` as their separator.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +29,10 @@ const WINDOWS_FORBIDDEN: &str = r#"<>:"\|?*"#;
 const WINDOWS_DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 /// The extensions of the files that `cmd.exe`, the loader or Explorer use merely because they are in
 /// the current directory.
-const WINDOWS_IMPLICIT: [&str; 13] =
-    ["bat", "cmd", "com", "dll", "exe", "jse", "lnk", "msc", "scf", "url", "vbe", "vbs", "wsf"];
+const WINDOWS_IMPLICIT: [&str; 15] = [
+    "bat", "cmd", "com", "dll", "exe", "js", "jse", "lnk", "msc", "scf", "url", "vbe", "vbs",
+    "wsf", "wsh",
+];
 
 /// The rules for the file names of one operating system, with its usual file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -141,6 +141,10 @@ fn a_name_that_imitates_a_substitute_gets_another_entry() {
 fn only_windows_runs_programs_from_the_current_directory() {
     assert!(Windows.runs_implicitly("git.BAT") && Windows.runs_implicitly("Desktop.ini"));
     assert!(!Windows.runs_implicitly("exe") && !Linux.runs_implicitly("git.bat"));
+    // This is the default value of `PATHEXT`.
+    for extension in ".COM;.EXE;.BAT;.CMD;.VBS;.VBE;.JS;.JSE;.WSF;.WSH;.MSC".split(';') {
+        assert!(Windows.runs_implicitly(&format!("git{extension}")), "{extension}");
+    }
 }
 
 fn paths() -> impl Strategy<Value = Vec<String>> {
