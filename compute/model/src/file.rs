@@ -16,12 +16,21 @@ impl WeightFile {
     ///
     /// # Errors
     /// Fails if the file cannot be opened or mapped.
-    #[allow(unsafe_code)]
     pub fn map(path: &Path) -> io::Result<Self> {
+        Self::map_file(&File::open(path)?)
+    }
+
+    /// Works like [`Self::map`] for an open file. A temporary file should have no name, because Windows
+    /// cannot delete a file by name while it is mapped.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be mapped.
+    #[allow(unsafe_code)]
+    pub fn map_file(file: &File) -> io::Result<Self> {
         // SAFETY: the mapping is read-only, and the caller is told not to modify the file. All
         // offsets are validated once against the mapping's fixed length, and every bit pattern is
         // a valid weight.
-        Ok(Self(Arc::new(unsafe { Mmap::map(&File::open(path)?) }?)))
+        Ok(Self(Arc::new(unsafe { Mmap::map(file) }?)))
     }
 
     #[must_use]

@@ -12,12 +12,11 @@ use matrixai_protocol::{Hash, sha256};
 use matrixai_texts::examples::Tokenized;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
-use tempfile::NamedTempFile;
 
 /// The description of a tokenized part.
 #[derive(Debug, Serialize, Deserialize)]
@@ -172,8 +171,8 @@ impl ShardSource for ShardStore {
     /// Maps the shard from an unlinked file, so that a long training does not fill the memory.
     fn fetch(&self, entry: &ShardEntry) -> Option<WeightFile> {
         let mapped = self.shard(&entry.hash).and_then(|bytes| {
-            let mapped = NamedTempFile::new_in(&self.directory).and_then(|file| {
-                fs::write(&file, bytes).and_then(|()| WeightFile::map(file.path()))
+            let mapped = tempfile::tempfile_in(&self.directory).and_then(|mut file| {
+                file.write_all(&bytes).and_then(|()| WeightFile::map_file(&file))
             });
             mapped.map_err(|error| {
                 Error::local(&format!("write in {}", self.directory.display()), error)

@@ -1,7 +1,7 @@
 //! Describes the weights of a public model on the Hub without downloading them. Workers verify the
 //! hashes, so a Hub that lies about a file only makes the job fail.
 
-use super::{ModelSource, hub_error, map_weights};
+use super::{ModelSource, hub_error};
 use crate::{Error, Result};
 use matrixai_hub::HubRevision;
 use matrixai_model::{WeightFile, gguf};
@@ -51,15 +51,14 @@ impl ModelSource {
             }
         };
         let failed = |error| Error::local("store the header of the model", error);
-        let copy = tempfile::NamedTempFile::new().map_err(failed)?;
-        let file = copy.as_file();
-        make_sparse(file);
+        let file = tempfile::tempfile().map_err(failed)?;
+        make_sparse(&file);
         file.set_len(length as u64).and_then(|()| file.write_all_at(&header, 0)).map_err(failed)?;
         for range in ranges {
             let Some(bytes) = fetch(range.clone())? else { return Ok(None) };
             file.write_all_at(&bytes, range.start as u64).map_err(failed)?;
         }
-        map_weights(copy.path()).map(Some)
+        WeightFile::map_file(&file).map(Some).map_err(failed)
     }
 
     pub(super) fn uncached_file(
