@@ -178,11 +178,13 @@ pub(super) fn quote(word: &str) -> String {
     if word.contains(['$', '`']) {
         return powershell_literal(word);
     }
-    // The backslashes before a quotation mark are doubled, as `CommandLineToArgvW` requires.
+    // A quotation mark is doubled, because neither shell accepts a backslash as its escape. The backslashes
+    // before it are doubled too, as the C runtime's parser of command lines requires.
     let (mut quoted, mut backslashes) = (String::from('"'), 0);
     for character in word.chars() {
         if character == '"' {
-            quoted.push_str(&"\\".repeat(backslashes + 1));
+            quoted.push_str(&"\\".repeat(backslashes));
+            quoted.push('"');
         }
         backslashes = if character == '\\' { backslashes + 1 } else { 0 };
         quoted.push(character);
@@ -249,6 +251,7 @@ mod tests {
     fn a_word_is_quoted_for_both_shells_if_possible() {
         assert_eq!(quote(r"C:\data\x.csv"), r"C:\data\x.csv");
         assert_eq!(quote(r"C:\my data\"), r#""C:\my data\\""#);
+        assert_eq!(quote(r#"pool == "lab""#), r#""pool == ""lab""""#);
         assert_eq!(quote("it's $5"), "'it''s $5'");
     }
 }
