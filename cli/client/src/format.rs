@@ -30,11 +30,6 @@ pub fn entries(files: u64, links: u64, empty_directories: u64) -> String {
     parts.join(", ")
 }
 
-/// Joins words into a command for a POSIX shell, and quotes those that need it.
-pub fn command_line(words: &[String]) -> String {
-    shlex::try_join(words.iter().map(String::as_str)).unwrap_or_else(|_| words.join(" "))
-}
-
 /// Formats a size with a binary prefix, as in `512 B` or `1.50 MiB`.
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
