@@ -19,6 +19,7 @@ use linux as host;
 
 use crate::{
     args::ShareArgs,
+    confirm,
     output::{self, Format},
     serve::config_error,
 };
@@ -27,12 +28,12 @@ use host::{InstallPaths, Runner};
 use matrixai_client::{Error, ErrorKind, Result, ask, format::short_id, rpc::dialer};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
-use matrixai_worker::{Config, READY_FILE, StoredIdentity};
+use matrixai_worker::{Config, READY_FILE, StatusReport, StoredIdentity};
 use serde_json::{Value, json};
 use std::{
     fs,
     path::Path,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 /// How long a worker may take to test its kernels, its disk and an empty container.
@@ -246,6 +247,7 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
         });
         return Ok(());
     }
+    warn_of_money_at_stake(&paths.data)?;
     let _lock = paths.lock()?;
     host::uninstall(paths)?;
     let machine = StoredIdentity::read(&paths.data).map_err(local)?.machine.map(hex::encode);
@@ -267,6 +269,20 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
         },
     );
     Ok(())
+}
+
+/// Warns if the machine may still have to defend its results, for which it needs the data that the
+/// removal deletes. On a terminal, it asks whether to go on.
+fn warn_of_money_at_stake(data: &Path) -> Result<()> {
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let exposure = StatusReport::read(data).and_then(|report| report.exposure);
+    exposure.filter(|exposure| !exposure.is_free(now_ms)).map_or(Ok(()), |exposure| {
+        let risks = exposure.explain(now_ms);
+        confirm::announce(
+            &format!("Removing the worker has the effect of switching it off permanently. {risks}"),
+            false,
+        )
+    })
 }
 
 fn local(error: impl ToString) -> Error {

@@ -62,7 +62,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let cluster = Cluster::builder().measuring().start();
+    let cluster = Cluster::builder().measuring().dispute_s(3_600).start();
     let (mut me, buyer) = (Person::new(&cluster, "me"), Person::new(&cluster, "buyer"));
     let home = me.directory.display().to_string();
     me.env.extend(
@@ -158,7 +158,12 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     );
     let before = process();
 
-    assert_eq!(me.json("share --remove", "")["machine"], id);
+    let is_free =
+        || me.json("worker status --data", first["data"].as_str().unwrap())["free"].clone();
+    cluster.until("the worker knows that the rental's pay is locked", |_| is_free() == false);
+    let removed = me.run("share --remove --json", "");
+    assert!(removed.stderr.contains("can still challenge"), "{removed:?}");
+    assert_eq!(serde_json::from_str::<Value>(&removed.stdout).unwrap()["machine"], id);
     let left = fs::read_dir(first["data"].as_str().unwrap()).unwrap().count();
     let line = fs::read(format!("/proc/{before}/cmdline")).unwrap_or_default();
     assert!(
