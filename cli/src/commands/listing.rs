@@ -1,6 +1,6 @@
 //! Lists of jobs: `ps` and `job list`.
 
-use super::{CliContext, checkpoint::age, paging, progress::displayed_state};
+use super::{CliContext, checkpoint::age, paging};
 use crate::{
     args::{JobFilterArgs, JobListArgs, PsArgs},
     output, result,
@@ -14,6 +14,7 @@ use matrixai_client::{
     jobs::{JobPage, JobSearch},
 };
 use matrixai_proto::v1;
+use matrixai_views::displayed_state;
 use matrixai_views::{self as views, ModelJob, Workspace};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Suggests next steps in a few lines, for a user who runs `matrixai` without arguments.
 
-use super::{CliContext, progress::displayed_state};
+use super::CliContext;
 use crate::output;
 use matrixai_client::{
     Client, ErrorKind, JobState, Result,
@@ -11,6 +11,7 @@ use matrixai_client::{
     money::{mai, units},
 };
 use matrixai_proto::v1;
+use matrixai_views::displayed_state;
 use serde_json::json;
 use std::collections::BTreeSet;
 

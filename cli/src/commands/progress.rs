@@ -7,11 +7,11 @@ use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
 use language::MACHINES_SHOWN;
 use matrixai_client::{
-    Client, JobState, Result, TrainingEvent,
+    Client, Result, TrainingEvent,
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::{ModelJob, ProgressSummary, VerifiedJob, Workspace};
+use matrixai_views::{ModelJob, ProgressSummary, VerifiedJob, Workspace, displayed_state};
 use std::{
     io::IsTerminal as _,
     time::{Duration, Instant},
@@ -163,17 +163,6 @@ fn headline(job: &v1::Job, position: &str) -> String {
     let reason = job.reason.trim_end_matches('.');
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     format!("{} {}{reason}; {position}", short_id(&job.id), job.state)
-}
-
-/// Returns the state to display for a job. A running job without any leased task is shown as
-/// waiting.
-pub(super) fn displayed_state(job: &v1::Job) -> &str {
-    match &job.array {
-        Some(array) if JobState::of(job).is_open() && array.held => "held",
-        Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
-        _ if ModelJob::is_released(job) => "ended",
-        _ => Workspace::of(job).map_or(job.state.as_str(), Workspace::state),
-    }
 }
 
 /// Summarises an array job's progress in one line.

@@ -210,9 +210,9 @@ pub(crate) fn badge(state: &str) -> Html {
         | "verifying" | "checking" | "leased" | "committed" | "revealed" | "revealing"
         | "replayed" | "follower" | "tickets" | "drawing" | "writing" | "attesting"
         | "connecting" => "busy",
-        "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired"
-        | "resting" | "draining" | "undrawn" | "unanswered" | "unattested" | "disputed"
-        | "unchecked" => "warn",
+        "waiting" | "held" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed"
+        | "expired" | "resting" | "draining" | "undrawn" | "unanswered" | "unattested"
+        | "disputed" | "unchecked" => "warn",
         "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal"
         | "forfeited" | "wrong" | "convicted" => "bad",
         _ => "plain",

@@ -17,6 +17,7 @@ mod disputes;
 mod inference;
 mod job;
 mod job_filter;
+mod job_state;
 mod machine;
 mod market;
 mod objective;
@@ -42,6 +43,7 @@ pub use job::{
     rounds_wanted, seconds, undisclosed_disputes_text, unsaved_volumes_text,
 };
 pub use job_filter::matches_filters;
+pub use job_state::displayed_state;
 pub use machine::{machine, operating_system};
 pub use market::{agreement, offer, prices, trade};
 pub use objective::{ObjectiveFigures, ObjectiveKind, ObjectiveProgress, sample_line};

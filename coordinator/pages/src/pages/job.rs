@@ -18,7 +18,7 @@ mod workspace;
 
 use super::{disputes::Disputes, jobs, new_job::DEFAULT_BUDGET, orders};
 use crate::{
-    components::{self, badge, card, collapsible, paragraph, stack},
+    components::{self, card, collapsible, paragraph, stack},
     downloads,
     evaluation::{self, Evaluation},
     html::{Html, html},
@@ -33,7 +33,7 @@ use crate::{
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
-use matrixai_views::{VerifiedJob, Workspace};
+use matrixai_views::{VerifiedJob, Workspace, displayed_state};
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let mut job = ask!(
@@ -82,7 +82,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             "<h1>{}</h1><p class=\"lead\">{} {}</p>",
             &[
                 &components::job_name(&job),
-                &badge(jobs::displayed_state(&job)),
+                &jobs::state_badge(&job),
                 &components::prose(&status_text(&job)),
             ],
         ),
@@ -137,8 +137,9 @@ fn status_text(job: &v1::Job) -> String {
     if let Some(text) = matrixai_views::early_end_text(job) {
         return format!("{text} {}", sentence(&job.reason));
     }
-    match job.state.as_str() {
+    match displayed_state(job) {
         _ if !job.reason.is_empty() => return sentence(&job.reason),
+        "held" => "The job is held, and starts no tasks until it is released.",
         "waiting" => "The job is waiting for machines.",
         _ if job.in_house => return in_house::status_text(job),
         "seeding" => "The machines are rented, and the job is about to start.",

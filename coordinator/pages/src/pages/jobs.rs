@@ -13,7 +13,7 @@ use crate::{
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
-use matrixai_views::{ModelJob, Workspace, matches_filters, steps_before};
+use matrixai_views::{ModelJob, Workspace, displayed_state, matches_filters, steps_before};
 use std::collections::BTreeSet;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
@@ -124,7 +124,7 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
                 &hex::encode(&job.id),
                 &components::job_name(job),
                 &is_attributed.then(|| html("<td>{}</td><td>{}</td>", &[&member, &project])),
-                &badge(displayed_state(job)),
+                &state_badge(job),
                 &progress_text(job),
                 &cost(job, rentals),
                 &components::timestamp(job.submitted_ms),
@@ -139,15 +139,12 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
     table("Jobs", &columns, &jobs.iter().map(row).collect(), empty_text)
 }
 
-/// Returns the state that a job's badge shows.
-pub(super) fn displayed_state(job: &v1::Job) -> &str {
-    if ModelJob::is_released(job) {
-        return "ended";
-    }
-    if job.in_house && job.state == "verifying" {
-        return "checking";
-    }
-    Workspace::of(job).map_or(job.state.as_str(), Workspace::state)
+/// Renders a job's state as a badge. An in-house job's state `verifying` is labelled `checking`.
+pub(super) fn state_badge(job: &v1::Job) -> Html {
+    badge(match displayed_state(job) {
+        "verifying" if job.in_house => "checking",
+        state => state,
+    })
 }
 
 fn progress_text(job: &v1::Job) -> String {
