@@ -1,14 +1,13 @@
 //! Deploys the reserve contract, and verifies that an address has that contract.
 
 use crate::{
-    abi,
+    DECIMALS_MAX, abi,
     address::Address,
     call::Parameters,
     error::{ChainError, Result, malformed},
     key::ChainKey,
     node::{BlockTag, ChainNode},
     reserve::Reserve,
-    units::DECIMALS_MAX,
 };
 use matrixai_proto::v1;
 use std::time::Duration;

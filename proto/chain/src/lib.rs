@@ -42,14 +42,14 @@ pub use event::decode_event;
 pub use follower::{Applied, EVENTS_PER_POLL_MAX, Follower, Reading, ReserveReader};
 pub use keccak::keccak256;
 pub use key::{ChainKey, InvalidKey, recover};
-pub use matrixai_protocol::Hash;
+pub use matrixai_protocol::{Hash, reserve::DECIMALS_MAX};
 pub use message::{Domain, Message, Signature, Signers, Withdrawal};
 pub use node::{Block, BlockTag, ChainLog, ChainNode, Receipt};
 pub use pay_in::{pay_in_address, pay_in_address_of, payment_uri};
 pub use reserve::{Reserve, ReserveStatus, WithdrawalStatus};
 pub use transaction::{SignedTransaction, Transaction};
 pub use transport::Transport;
-pub use units::{DECIMALS_MAX, Units};
+pub use units::Units;
 
 /// Returns a proptest configuration with a fixed seed, so that every run tests the same cases.
 #[cfg(test)]

@@ -1,9 +1,7 @@
 //! Converts between a token's smallest units and minor units of MAI. One whole token is one MAI.
 
 use matrixai_proto::v1;
-
-/// The number of decimals of MAI, and therefore the largest number that a token may have.
-pub const DECIMALS_MAX: u32 = 9;
+use matrixai_protocol::reserve::DECIMALS_MAX;
 
 /// The exchange between the smallest units of one token and minor units of MAI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

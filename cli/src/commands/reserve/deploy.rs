@@ -10,14 +10,16 @@ use matrixai_client::{
     rpc::{channel, refused},
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
-use matrixai_protocol::quorum::voters_min;
+use matrixai_protocol::{
+    quorum::voters_min,
+    reserve::{DELAY_S_MAX, threshold},
+};
 use matrixai_sender::chain_error;
 use matrixai_views::chain_name;
 use serde_json::json;
 
-/// The contract's limits on its signers and its guardians, and on its delay.
+/// The contract's limits on its signers and its guardians.
 const KEYS_MAX: usize = 15;
-const DELAY_S_MAX: u64 = 365 * 86_400;
 
 pub(super) async fn run(context: &CliContext, args: &DeployArgs) -> Result<()> {
     let (payer, token) = (Payer::open(&args.payer)?, args.token);
@@ -112,7 +114,7 @@ fn parameters(args: &DeployArgs, signers: Vec<Address>, units: Units) -> Result<
     let majority = args.guardians.len() as u32 / 2 + 1;
     let parameters = Parameters {
         token: args.token,
-        signers: sorted(signers, 2 * args.tolerate + 1),
+        signers: sorted(signers, threshold(args.tolerate)),
         guardians: sorted(args.guardians.clone(), args.guardian_threshold.unwrap_or(majority)),
         delay_s: args.delay_s,
         daily_cap_tokens: tokens("--daily-cap", &args.daily_cap)?,

@@ -8,12 +8,9 @@ use crate::{
     rows::reserve::{EvmAddress, SignerSet},
 };
 use matrixai_proto::v1;
+use matrixai_protocol::reserve::{DECIMALS_MAX, DELAY_S_MAX};
 
-/// The maximum number of a token's decimals, which is that of MAI.
-const DECIMALS_MAX: u64 = 9;
 const SYMBOL_BYTES_MAX: u64 = 32;
-/// The longest delay that the contract accepts, which is 365 days.
-const DELAY_S_MAX: u64 = 31_536_000;
 /// The shortest lifetime of a signature. Half of it must remain after the expiry is rounded down to seconds.
 const LIFETIME_S_MIN: u64 = 4;
 /// The longest lifetime of a signature, which is a week. Withdrawals wait this long after a restore.
@@ -166,7 +163,7 @@ impl Backing {
     fn check(&self) -> Result<(), GenesisError> {
         in_range("backing.chain_id", self.chain_id, 1, u64::MAX)?;
         in_range("backing.symbol", self.symbol.len() as u64, 1, SYMBOL_BYTES_MAX)?;
-        in_range("backing.decimals", self.decimals.into(), 0, DECIMALS_MAX)?;
+        in_range("backing.decimals", self.decimals.into(), 0, DECIMALS_MAX.into())?;
         in_range("backing.delay_s", self.delay_s, 1, DELAY_S_MAX)?;
         let lifetime_s = self.signature_lifetime_s;
         in_range("backing.signature_lifetime_s", lifetime_s, LIFETIME_S_MIN, LIFETIME_S_MAX)?;

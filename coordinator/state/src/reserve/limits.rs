@@ -1,11 +1,12 @@
 //! The limits on the reserve's state and work, and the threshold of its signers.
 
+pub use matrixai_protocol::reserve::PARTS_MAX;
+pub(super) use matrixai_protocol::reserve::threshold;
+
 /// The maximum number of events in a report, and of events that the ledger stores ahead of the applied ones.
 pub const EVENTS_PER_REPORT_MAX: usize = 64;
 /// The maximum number of signatures in one command.
 pub const SIGNATURES_PER_COMMAND_MAX: usize = 64;
-/// The maximum number of parts into which a withdrawal above the daily cap is split.
-pub const PARTS_MAX: u64 = 64;
 /// The maximum number of open parts of withdrawals for one account.
 pub const OPEN_PER_ACCOUNT_MAX: usize = 128;
 /// The maximum number of open parts of withdrawals for all accounts.
@@ -15,11 +16,3 @@ pub const OPEN_MAX: u64 = 65_536;
 pub const SIGNED_MAX: usize = 1_024;
 /// The maximum number of unexplained withdrawals that one proposal reconciles.
 pub const RECONCILED_MAX: usize = 1_024;
-/// The lowest threshold that the contract accepts.
-const THRESHOLD_MIN: u32 = 3;
-
-/// Returns the number of signatures that the contract must require: 2F + 1, and at least three.
-pub(super) const fn threshold(tolerates: u32) -> u32 {
-    let needed = tolerates.saturating_mul(2).saturating_add(1);
-    if needed < THRESHOLD_MIN { THRESHOLD_MIN } else { needed }
-}
