@@ -10,7 +10,10 @@ use crate::{
 };
 use matrixai_chain::{Address, Units, pay_in_address_of};
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, command::Kind};
-use matrixai_protocol::money;
+use matrixai_protocol::{
+    money,
+    reserve::{InvalidSplit, PARTS_MAX, count_parts, unusable_receiver},
+};
 
 /// The name of the form's action.
 pub(crate) const ACTION: &str = "withdraw-tokens";
@@ -52,8 +55,8 @@ impl<'a> WithdrawalForm<'a> {
     /// Reads the fields `amount` and `receiver`.
     ///
     /// # Errors
-    /// Fails if the network is not backed, if the address has no valid checksum, or if the token cannot express
-    /// the amount or the fee would consume it.
+    /// Fails if the network is not backed, if the address has no valid checksum or cannot be paid, if the token
+    /// cannot express the amount, or if the amount needs too many parts or the fee would consume one of them.
     pub(crate) fn parse(genesis: &'a v1::Genesis, form: &Form) -> Result<Self> {
         let backing = genesis.backing.as_ref();
         let (backing, scale) = backing.zip(backing.and_then(Units::of)).ok_or_else(|| {
@@ -62,6 +65,11 @@ impl<'a> WithdrawalForm<'a> {
         let receiver = Address::parse_checksummed(form.text("receiver"));
         let receiver =
             receiver.map_err(|error| PageError::bad_request(sentence(&error.to_string())))?;
+        if let Some(name) = unusable_receiver(&receiver.0, &backing.token, &backing.contract) {
+            return Err(PageError::bad_request(format!(
+                "This is {name}. Enter an address of your wallet or exchange."
+            )));
+        }
         let amount = form.amount("amount")?;
         let tokens = scale.to_tokens(amount).ok_or_else(|| {
             PageError::bad_request(format!(
@@ -69,12 +77,23 @@ impl<'a> WithdrawalForm<'a> {
                 money::exact(scale.minor_per_token_unit())
             ))
         })?;
-        let parts = tokens.div_ceil(backing.daily_cap_tokens.max(1));
-        let fees = scale.to_minor(backing.withdrawal_fee_tokens.saturating_mul(parts));
-        if amount <= fees {
-            let reason = format!("The amount must exceed the fee of {} MAI.", money::exact(fees));
-            return Err(PageError::bad_request(reason));
-        }
+        let (cap, fee) = (backing.daily_cap_tokens, backing.withdrawal_fee_tokens);
+        let parts = count_parts(tokens.into(), cap, fee).map_err(|error| {
+            let fee = money::exact(scale.to_minor(fee));
+            PageError::bad_request(match error {
+                InvalidSplit::TooManyParts => format!(
+                    "The amount can be at most {} MAI, which is the daily cap of {PARTS_MAX} days.",
+                    money::exact(scale.to_minor(cap) * u128::from(PARTS_MAX))
+                ),
+                InvalidSplit::PartTooSmall { parts: 1 } => {
+                    format!("The amount must exceed the fee of {fee} MAI.")
+                }
+                InvalidSplit::PartTooSmall { parts } => format!(
+                    "The amount is paid in {parts} parts, and each must exceed the fee of {fee} MAI."
+                ),
+            })
+        })?;
+        let fees = scale.to_minor(fee.saturating_mul(parts));
         Ok(Self { backing, receiver, amount, fees, parts })
     }
 
@@ -124,6 +143,8 @@ mod tests {
     fn terms(amount: &str, receiver: &str) -> std::result::Result<String, String> {
         let backing = v1::Backing {
             chain_id: 8_453,
+            token: vec![0x11; 20],
+            contract: vec![0x22; 20],
             symbol: "USDC".to_owned(),
             decimals: 6,
             delay_s: 7_200,
@@ -145,6 +166,20 @@ mod tests {
         );
         let split = terms("250", RECEIVER).unwrap();
         assert!(split.contains("gets 249.25 USDC") && split.contains("in 3 parts"), "{split}");
+    }
+
+    #[test]
+    fn the_limits_of_the_ledger_apply() {
+        assert!(terms("6400", RECEIVER).unwrap().contains("in 64 parts"));
+        assert!(terms("6400.000001", RECEIVER).unwrap_err().contains("at most 6400 MAI"));
+        for (byte, name) in [
+            (0, "the zero address"),
+            (0x11, "the token's contract"),
+            (0x22, "the reserve contract"),
+        ] {
+            let refusal = terms("1", &Address([byte; 20]).to_string()).unwrap_err();
+            assert!(refusal.contains(name), "{refusal}");
+        }
     }
 
     #[test]

@@ -8,11 +8,12 @@ use crate::{
 };
 use matrixai_chain::Address;
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::calendar::DAY_MS;
+use matrixai_protocol::{
+    calendar::DAY_MS,
+    reserve::{self, InvalidSplit, PARTS_MAX, unusable_receiver},
+};
 use matrixai_views::{chain_name, halt_text, tokens_as_mai};
 
-/// The most parts into which the ledger splits one withdrawal.
-const PARTS_MAX: u128 = 64;
 /// The only halt during which the ledger still accepts withdrawals.
 const PAUSED: &str = "paused";
 
@@ -51,17 +52,14 @@ impl Receiver {
 
     /// Returns the address, unless tokens that are sent to it could not reach the user.
     fn checked(self, terms: &Terms, account: &[u8]) -> Result<Address> {
-        let unusable = [
-            (Address::ZERO, "the zero address"),
-            (terms.token, "the token's contract"),
-            (terms.contract, "the reserve contract"),
-            (terms.pay_in_address(account)?, "this account's own pay-in address"),
-        ];
-        match unusable.iter().find(|(address, _)| *address == self.0) {
-            Some((address, name)) => Err(Error::refused(format!("{address} is {name}"))
+        let (address, pay_in) = (self.0, terms.pay_in_address(account)?);
+        let unusable = unusable_receiver(&address.0, &terms.token.0, &terms.contract.0)
+            .or((address == pay_in).then_some("this account's own pay-in address"));
+        match unusable {
+            Some(name) => Err(Error::refused(format!("{address} is {name}"))
                 .with_hint(": give the address of your wallet or of your account at an exchange")
                 .named("bad_receiver")),
-            None => Ok(self.0),
+            None => Ok(address),
         }
     }
 }
@@ -369,19 +367,17 @@ fn count_parts(backing: &v1::Backing, terms: &Terms, amount: u128) -> Result<u32
             mai(amount - amount % unit)
         )));
     }
-    let cap = terms.units.to_minor(backing.daily_cap_tokens);
-    let parts = amount.div_ceil(cap).max(1);
-    if parts > PARTS_MAX {
-        return Err(bad_withdrawal(format!(
+    let (cap, fee) = (backing.daily_cap_tokens, backing.withdrawal_fee_tokens);
+    match reserve::count_parts(amount / unit, cap, fee) {
+        Ok(parts) => Ok(parts as u32),
+        Err(InvalidSplit::TooManyParts) => Err(bad_withdrawal(format!(
             "one withdrawal takes at most {} MAI, which is the daily cap of {PARTS_MAX} days",
-            mai(cap * PARTS_MAX)
-        )));
+            mai(terms.units.to_minor(cap) * u128::from(PARTS_MAX))
+        ))),
+        Err(InvalidSplit::PartTooSmall { parts }) => {
+            Err(too_small("the amount", amount, terms.units.to_minor(fee) * u128::from(parts)))
+        }
     }
-    let fee = terms.units.to_minor(backing.withdrawal_fee_tokens);
-    if amount / unit / parts * unit <= fee {
-        return Err(too_small("the amount", amount, fee * parts));
-    }
-    Ok(parts as u32)
 }
 
 fn too_small(subject: &str, amount: u128, fee: u128) -> Error {

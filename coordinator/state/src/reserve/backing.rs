@@ -8,7 +8,9 @@ use crate::{
     rows::reserve::{EvmAddress, SignerSet},
 };
 use matrixai_proto::v1;
-use matrixai_protocol::reserve::{DECIMALS_MAX, DELAY_S_MAX};
+use matrixai_protocol::reserve::{
+    DECIMALS_MAX, DELAY_S_MAX, InvalidSplit, count_parts, unusable_receiver,
+};
 
 const SYMBOL_BYTES_MAX: u64 = 32;
 /// The shortest lifetime of a signature. Half of it must remain after the expiry is rounded down to seconds.
@@ -114,16 +116,20 @@ impl Backing {
         if self.money(tokens) != amount {
             return bad(format!("it must be a multiple of {} MAI", InMai(self.money(1))));
         }
-        let count = tokens.div_ceil(cap).max(1);
-        if count > u128::from(PARTS_MAX) {
-            let limit = InMai(self.money(cap.saturating_mul(PARTS_MAX.into())));
-            return bad(format!("it can be at most {limit} MAI, which is {PARTS_MAX} daily caps"));
-        }
+        let count = match count_parts(tokens, self.daily_cap_tokens, self.withdrawal_fee_tokens) {
+            Ok(count) => u128::from(count),
+            Err(InvalidSplit::TooManyParts) => {
+                let limit = InMai(self.money(cap.saturating_mul(PARTS_MAX.into())));
+                return bad(format!(
+                    "it can be at most {limit} MAI, which is {PARTS_MAX} daily caps"
+                ));
+            }
+            Err(InvalidSplit::PartTooSmall { .. }) => {
+                let fee = InMai(self.money(self.withdrawal_fee_tokens.into()));
+                return bad(format!("each part must exceed the fee of {fee} MAI"));
+            }
+        };
         let smallest = tokens.checked_div(count).unwrap_or(0);
-        let fee = u128::from(self.withdrawal_fee_tokens);
-        if smallest <= fee {
-            return bad(format!("each part must exceed the fee of {} MAI", InMai(self.money(fee))));
-        }
         let larger = tokens.checked_rem(count).unwrap_or(0);
         let part = |number| {
             let tokens = smallest.saturating_add((number < larger).into());
@@ -134,7 +140,7 @@ impl Backing {
 
     /// Checks that the contract could pay an address.
     pub(super) fn check_receiver(&self, receiver: EvmAddress) -> Result<(), Refusal> {
-        let is_unusable = [[0; 20], self.contract, self.token].contains(&receiver);
+        let is_unusable = unusable_receiver(&receiver, &self.token, &self.contract).is_some();
         if is_unusable { Err(Refusal::BadReceiver) } else { Ok(()) }
     }
 
