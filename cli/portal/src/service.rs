@@ -13,7 +13,7 @@ use crate::{
 use actix_web::dev::Server;
 use matrixai_client::rpc;
 use matrixai_client::{Client, Error, Result, keys};
-use matrixai_transport::WebCertificate;
+use matrixai_transport::{WebCertificate, is_loopback};
 use std::{
     fmt,
     fs::File,
@@ -54,14 +54,14 @@ impl Portal {
         let tls = tls(settings)?;
         let url = match &settings.public_url {
             Some(url) => url.clone(),
-            None if address.ip().is_loopback() && tls.is_none() => format!("http://{address}"),
+            None if is_loopback(address.ip()) && tls.is_none() => format!("http://{address}"),
             None => {
                 return Err(Error::usage(
                     "the portal needs the setting public_url, which is the URL at which users reach it",
                 ));
             }
         };
-        if tls.is_none() && !address.ip().is_loopback() {
+        if tls.is_none() && !is_loopback(address.ip()) {
             log(
                 "The portal's connections are not encrypted. Set tls_cert and tls_key, unless a reverse proxy with TLS is its only client.",
             );

@@ -15,6 +15,7 @@ use matrixai_platform::{
     signals::{Hangup, StopSignals},
 };
 use matrixai_server::{BatchStore, ServerError, ServerSettings};
+use matrixai_transport::is_loopback;
 use serde_json::json;
 use std::{
     fs,
@@ -96,7 +97,7 @@ pub(super) fn serve(
     let start = || {
         matrixai_server::serve(listener, models, settings).inspect(|_| {
             output::show(format, &value, || page.join("\n"));
-            if !is_loopback(&address) {
+            if !is_loopback(address.ip()) {
                 output::note(&format!(
                     "Other machines can connect to {address}. The connections are not encrypted, so \
                      use a reverse proxy with TLS on a network that you do not trust."
@@ -172,17 +173,13 @@ fn listen_addresses(listen: &str, api_key: Option<&str>) -> Result<Vec<SocketAdd
         )));
     }
     let addresses = resolve(listen)?;
-    if api_key.is_none() && !addresses.iter().all(is_loopback) {
+    if api_key.is_none() && !addresses.iter().all(|address| is_loopback(address.ip())) {
         return Err(Error::usage(format!(
             "other machines can connect to {listen}, so the server needs an API key: set \
              MATRIXAI_API_KEY or give --api-key"
         )));
     }
     Ok(addresses)
-}
-
-pub(super) fn is_loopback(address: &SocketAddr) -> bool {
-    address.ip().to_canonical().is_loopback()
 }
 
 /// Returns the URL at which a client on this machine reaches the API.

@@ -7,6 +7,7 @@ use crate::{Error, Result};
 use matrixai_files::{PRIVATE, Survives};
 use matrixai_proto::{v1::Lineage, voters::Trust};
 use matrixai_protocol::{Hash, ids::cluster_id, sha256};
+use matrixai_transport::is_loopback;
 use prost::Message as _;
 use std::{
     fs, io,
@@ -30,7 +31,7 @@ impl TrustStore {
     pub(super) fn new(addresses: &[String], directory: Option<PathBuf>) -> Self {
         let is_local = |address: &String| {
             address.starts_with("localhost:")
-                || address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
+                || address.parse().is_ok_and(|at: SocketAddr| is_loopback(at.ip()))
         };
         let mut sorted = addresses.to_vec();
         sorted.sort_unstable();

@@ -18,7 +18,7 @@ use matrixai_gateway::{
 use matrixai_infer::{FleetStore, MarketTerms, Router};
 use matrixai_protocol::Hash;
 use matrixai_server::{RecordDirectory, ServedModel};
-use matrixai_transport::WebCertificate;
+use matrixai_transport::{WebCertificate, is_loopback};
 use serde_json::json;
 use std::{
     future::pending,
@@ -98,7 +98,7 @@ pub(super) fn run(
         let (registry, origins) = (Arc::clone(&service.registry), args.allowed_origins.clone());
         matrixai_server::serve_tenants((listener, tls), registry, service.clone(), origins).inspect(|_| {
             output::show(format, &value, || lines.map(|(label, text)| line(label, text)).join("\n"));
-            if !is_encrypted && !serve::is_loopback(&address) {
+            if !is_encrypted && !is_loopback(address.ip()) {
                 output::note(&format!(
                     "Other machines can connect to {address}. The connections are not encrypted, so give --tls-cert and \
                      --tls-key, or use a reverse proxy with TLS."
