@@ -7,11 +7,10 @@ use crate::{Client, Error, Result, ask};
 use matrixai_encryption::ownership::delegations;
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::{access::delegation_consent, ids::account_id};
+use matrixai_state::access::CHAIN_MAX;
 
 /// The most members in one reply, and the most names in one request.
 const PAGE: usize = 1_000;
-/// The most members in a chain in which each has added the next.
-const CHAIN_MAX: usize = 4;
 
 /// Returns a key with its signed consent to act for an account. An expiry of 0 ms means none.
 pub fn consent(

@@ -19,3 +19,4 @@ pub use crate::rows::access::{
     Attribution, DelegatedKey, MemberNumber, MemberRole, MemberRow, MemberTerms, OWN_KEY,
 };
 pub use lookups::KeyStatus;
+pub use tables::CHAIN_MAX;

@@ -9,7 +9,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 
 /// The most members in a chain of sponsors, including the last one.
-pub(crate) const CHAIN_MAX: usize = 4;
+pub const CHAIN_MAX: usize = 4;
 
 /// The holder of a reservation. An array job has the same id as its order, and each can hold money.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
