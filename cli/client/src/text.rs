@@ -3,7 +3,7 @@
 //! number.
 
 use crate::{Error, Result};
-use matrixai_protocol::ARTIFACT_BYTES_MAX;
+use matrixai_protocol::{ARTIFACT_BYTES_MAX, jobs};
 use std::{
     fs::{self, File},
     io::{self, Read as _},
@@ -145,14 +145,11 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
     Ok(text)
 }
 
-/// The maximum length of a job's name, in bytes.
-const JOB_NAME_BYTES_MAX: usize = 64;
-
 /// Derives a default job name from the name of its program or table, truncated to the maximum
 /// length.
 pub fn job_name(of: &str, fallback: &str) -> String {
     let mut name: String = of.chars().filter(|character| !character.is_control()).collect();
-    while name.len() > JOB_NAME_BYTES_MAX {
+    while name.len() > jobs::NAME_BYTES_MAX {
         name.pop();
     }
     if name.trim().is_empty() { fallback.to_owned() } else { name }

@@ -6,10 +6,8 @@ use super::{
 };
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser, value_parser};
 use matrixai_client::{duration, money::parse_mai};
+use matrixai_protocol::jobs::{NAME_BYTES_MAX, is_valid_name};
 use std::path::PathBuf;
-
-/// The length of the longest job name that the ledger accepts.
-const JOB_NAME_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
@@ -233,10 +231,10 @@ fn amount(text: &str) -> Result<u128, String> {
 }
 
 fn public_name(text: &str) -> Result<String, String> {
-    if (1..=JOB_NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+    if is_valid_name(text) {
         return Ok(text.to_owned());
     }
-    Err(format!("expected 1 to {JOB_NAME_BYTES_MAX} bytes without control characters"))
+    Err(format!("expected 1 to {NAME_BYTES_MAX} bytes without control characters"))
 }
 
 fn amount_limit(text: &str) -> Result<OptionalLimit<u128>, String> {

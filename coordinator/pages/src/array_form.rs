@@ -7,7 +7,7 @@ use crate::{
     problem::{PageError, Result},
     verification_form,
 };
-use matrixai_protocol::money;
+use matrixai_protocol::{jobs::NAME_BYTES_MAX, money};
 use std::{path::PathBuf, str::FromStr};
 
 /// The names of interpreters (programs that run a script), without their version numbers.
@@ -15,9 +15,6 @@ const INTERPRETERS: [&str; 14] = [
     "bash", "dash", "deno", "julia", "lua", "node", "perl", "php", "pypy", "python", "Rscript",
     "ruby", "sh", "zsh",
 ];
-
-/// The maximum length of a job's name, in bytes.
-const NAME_BYTES_MAX: usize = 64;
 
 /// Reads the form of a job that runs an image, the module `wasm` or, with `uploads_directory`, the
 /// contents of `directory`.

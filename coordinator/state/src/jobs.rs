@@ -37,9 +37,9 @@ pub use crate::rows::jobs::{
     Accuracy, ExternalVerifier, JobRow, JobState, Made, Member, MemberStatus, RoundRow, RoundShare,
     Stage, TaskRow, TrainLease, Vote,
 };
+pub use matrixai_protocol::jobs::NAME_BYTES_MAX;
+pub(crate) use matrixai_protocol::jobs::is_valid_name;
 
-/// The maximum length of a job's name, in bytes.
-pub const NAME_BYTES_MAX: usize = 64;
 /// The maximum length of a failure's description, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 256;
 /// The time within which a training job's machines must report the model that results from
@@ -47,9 +47,3 @@ pub const DETAIL_BYTES_MAX: usize = 256;
 pub const REDUCE_MS_MAX: u64 = 120_000;
 /// The number of its own failures after which a member gets no more work.
 pub const FAILURES_MAX: u32 = 3;
-
-/// Returns whether a job name is valid. Control characters are forbidden, because names are printed
-/// in terminals.
-pub(crate) fn is_valid_name(name: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
-}
