@@ -3,6 +3,7 @@
 use clap::{Args, builder::NonEmptyStringValueParser};
 use matrixai_client::{jobs::JobCursor, moment::Moment};
 
+/// The ledger's states and `held`, in the order in which the help lists them.
 const STATES: [&str; 14] = [
     "waiting",
     "held",
@@ -68,4 +69,17 @@ pub(crate) struct JobFilterArgs {
     /// Continue a list at the cursor that its previous page has printed.
     #[arg(long)]
     pub(crate) cursor: Option<JobCursor>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::STATES;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn the_state_filter_accepts_every_state_of_the_ledger() {
+        let mut expected = BTreeSet::from(matrixai_protocol::jobs::STATES);
+        expected.insert("held");
+        assert_eq!(BTreeSet::from(STATES), expected);
+    }
 }

@@ -6,7 +6,7 @@
 //! multiple of the time that the scan took. A small network is scanned on every scrape, and a large
 //! one costs at most a fixed fraction of one core, however often it is scraped.
 
-use matrixai_protocol::drilling::Kernel;
+use matrixai_protocol::{drilling::Kernel, jobs::STATES};
 use matrixai_state::{
     Money, State,
     arrays::ArrayRow,
@@ -37,21 +37,6 @@ const STATUSES: [&str; 10] = [
     "offline",
     "suspended",
     "revoked",
-];
-const STATES: [&str; 13] = [
-    "waiting",
-    "scheduled",
-    "running",
-    "seeding",
-    "training",
-    "challenging",
-    "verifying",
-    "completed",
-    "settled",
-    "cancelled",
-    "expired",
-    "failed",
-    "rejected",
 ];
 const STAGES: [&str; 4] = ["queued", "playing", "judging", "closed"];
 const VERDICTS: [&str; 6] =

@@ -8,6 +8,7 @@ use crate::{
     widgets::{self, current_value, input, select},
 };
 use matrixai_proto::v1;
+use matrixai_protocol::jobs::STATES;
 
 const PER_PAGE: u32 = 25;
 const STANDINGS: [(&str, &str); 4] = [
@@ -15,21 +16,6 @@ const STANDINGS: [(&str, &str); 4] = [
     ("open", "waiting or running"),
     ("done", "completed"),
     ("failed", "failed or stopped"),
-];
-const STATES: [&str; 13] = [
-    "scheduled",
-    "waiting",
-    "running",
-    "completed",
-    "seeding",
-    "training",
-    "challenging",
-    "verifying",
-    "settled",
-    "failed",
-    "cancelled",
-    "expired",
-    "rejected",
 ];
 
 /// Converts a query string to the request for one page. `owner` applies unless it names an account.

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::records::{List, Order, Reader, RecordError};
 use matrixai_proto::v1;
+use matrixai_protocol::jobs::{DONE_STATES, FAILED_STATES, OPEN_STATES, STATES};
 use matrixai_state::{
     State,
     ids::{AccountId, JobId},
@@ -18,10 +19,6 @@ use std::{
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
-const OPEN_STATES: [&str; 7] =
-    ["waiting", "scheduled", "running", "seeding", "training", "challenging", "verifying"];
-const DONE_STATES: [&str; 2] = ["completed", "settled"];
-const FAILED_STATES: [&str; 4] = ["cancelled", "expired", "failed", "rejected"];
 /// The number of retired jobs that a request may examine before it counts as a scan.
 const QUICK_ROWS: usize = 50_000;
 /// The number of scans that run at once, and the time that one may take.
@@ -43,7 +40,7 @@ struct Filter<'a> {
 impl<'a> Filter<'a> {
     fn of(request: &'a v1::ListJobsRequest) -> Result<Self, Status> {
         let owner = optional_id("owner", &request.owner)?.map(AccountId);
-        let all = [&OPEN_STATES[..], &DONE_STATES, &FAILED_STATES].concat();
+        let all = STATES.to_vec();
         let mut states = match request.standing.as_str() {
             "" => all.clone(),
             "open" => OPEN_STATES.into(),
