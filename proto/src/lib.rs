@@ -48,6 +48,11 @@ impl v1::OutputFile {
     }
 }
 
+impl v1::ListNewcomersReply {
+    /// The maximum number of newcomers that a coordinator remembers and lists.
+    pub const ACCOUNTS_MAX: usize = 4_096;
+}
+
 impl v1::Machine {
     /// Returns the account that counts as the machine's owner in verification: the operator of the
     /// owner's pool, or else the owner.

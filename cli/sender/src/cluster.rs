@@ -21,8 +21,6 @@ const PAGE_ROWS: u32 = 1_000;
 const WITHDRAWAL_PAGES_MAX: usize = 70;
 /// The most pages of accounts that a poll reads. The next poll continues after them.
 const ACCOUNT_PAGES_MAX: usize = 20;
-/// The most newcomers that a coordinator may list.
-const NEWCOMERS_MAX: usize = 4_096;
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last two accounts that a coordinator has listed.
@@ -93,7 +91,7 @@ async fn poll(
     }
     let request = client.read_request(v1::ListNewcomersRequest {});
     let newcomers = reserve.list_newcomers(request).await?.into_inner().accounts;
-    let newcomers = account_ids(newcomers.into_iter().take(NEWCOMERS_MAX));
+    let newcomers = account_ids(newcomers.into_iter().take(v1::ListNewcomersReply::ACCOUNTS_MAX));
 
     let (mut accounts, mut has_all_accounts) = (Vec::new(), false);
     for _ in 0..ACCOUNT_PAGES_MAX {

@@ -7,7 +7,7 @@
 use super::detached::detached;
 use crate::{config::UnknownKeyLimits, new_keys::TokenBucket};
 use matrixai_chain::ChainError;
-use matrixai_proto::v1::GetPayInReply;
+use matrixai_proto::v1::{GetPayInReply, ListNewcomersReply};
 use matrixai_state::{State, ids::AccountId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ const CONCURRENT_MAX: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of cached answers above which the expired ones are removed. The rate bounds the others.
 const CACHED_MAX: usize = 1_024;
-const NEWCOMERS_MAX: usize = 4_096;
+const NEWCOMERS_MAX: usize = ListNewcomersReply::ACCOUNTS_MAX;
 
 // The replies do not quote the node's errors, which name its host.
 pub(super) const UNREADABLE: &str = "this coordinator cannot read the chain at the moment";

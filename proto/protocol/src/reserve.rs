@@ -9,8 +9,6 @@ pub const DECIMALS_MAX: u32 = money::DECIMALS as u32;
 pub const DELAY_S_MAX: u64 = 365 * 86_400;
 /// The maximum number of parts into which a withdrawal above the daily cap is split.
 pub const PARTS_MAX: u64 = 64;
-/// The maximum number of newcomers that a coordinator remembers and lists.
-pub const NEWCOMERS_MAX: usize = 4_096;
 /// The lowest threshold that the contract accepts.
 const THRESHOLD_MIN: u32 = 3;
 
