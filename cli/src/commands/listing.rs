@@ -14,8 +14,7 @@ use matrixai_client::{
     jobs::{JobPage, JobSearch},
 };
 use matrixai_proto::v1;
-use matrixai_views::displayed_state;
-use matrixai_views::{self as views, ModelJob, Workspace};
+use matrixai_views::{self as views, ModelJob, Workspace, displayed_state};
 use serde_json::Value;
 
 /// The default number of jobs on a page of `ps --all`.
