@@ -4,6 +4,7 @@ import json
 import re
 import urllib.parse
 import urllib.request
+from typing import Any
 
 from soak_cluster import ROOT, Cluster, until
 
@@ -30,10 +31,17 @@ class Alerts:
         until("Prometheus listens", addresses)
         self.address = addresses()[0]
 
-    def labels(self, query: str, label: str) -> set[str]:
+    def query(self, query: str) -> Any:
         url = f"http://{self.address}/api/v1/query?{urllib.parse.urlencode({'query': query})}"
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
-            return {series["metric"][label] for series in json.load(response)["data"]["result"]}
+            return json.load(response)["data"]["result"]
+
+    def labels(self, query: str, label: str) -> set[str]:
+        return {series["metric"][label] for series in self.query(query)}
+
+    def record_tiles(self) -> int:
+        """Returns the number of sealed tiles, each of which has up to 256 records of retired jobs, offers and rentals."""
+        return max((int(series["value"][1]) for series in self.query("max_over_time(matrixai_record_tiles[1y])")), default=0)
 
     def fired(self) -> set[str]:
         """Returns the names of the alerts that have fired at any time."""

@@ -6,18 +6,28 @@ import os
 import shutil
 import subprocess
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import partial
 from glob import glob
 from pathlib import Path
 from typing import Any
 
 import waiting
+from reserve_soak import SWEEP_FEE, SWEEP_MIN, TOKEN, WITHDRAWAL_FEE, Chain, Server, mai
+from soak_prerequisites import FAKETIME, PYTHON
+from soak_relay import relay
 
 ROOT = Path(__file__).resolve().parents[1]
 COORDINATORS, WORKERS = 4, 8
 DISK_SIZE = "2g"
 # This deadline ends a command that hangs. Faults delay commands by much less.
 COMMAND_TIMEOUT_S = 600
+# No fault is active while the cluster starts, so a step that takes longer than this has failed.
+START_S = 240
+# Each buyer starts with this many MAI. In a backed network they come from the account "bank", which pays in BANK_MAI.
+FUNDS_MAI, BANK_MAI = 100, 10_000
+# These are the indices of the local chain's wallets. The users of reserve_soak.py have the wallets 2 to 5.
+DEPLOYER_WALLET, SENDER_WALLET, BANK_WALLET = 0, 1, 6
 # Each poll starts a process, so frequent ones would take CPU time from the cluster.
 until = partial(waiting.until, deadline_s=COMMAND_TIMEOUT_S, pause_s=1)
 # With these options of Docker, a worker can start containers of its own.
@@ -40,6 +50,14 @@ def add_busybox(root: Path) -> None:
     call("install", "-D", str(shutil.which("busybox")), root / "usr/bin/busybox")
     (root / "bin").symlink_to("usr/bin")
     call("chroot", root, "/usr/bin/busybox", "--install", "-s", "/usr/bin")
+
+
+def add_python(root: Path) -> list[Path]:
+    """Copies the system's interpreter and its standard library, and returns the files that need shared libraries."""
+    interpreter, library = Path("/usr/bin", PYTHON), Path("/usr/lib", PYTHON)
+    shutil.copy(interpreter, root / "usr/bin/python3")
+    shutil.copytree(library, root / "usr/lib" / PYTHON, ignore=shutil.ignore_patterns("test", "config-*", "sitecustomize.py"))
+    return [interpreter, *library.glob("lib-dynload/*.so")]
 
 
 class CommandError(Exception):
@@ -74,9 +92,14 @@ class Node:
 
 
 class Cluster:
-    """Closing `stack` removes the containers, their network, their image and their disks. The logs stay in `home`."""
+    """Closing `stack` removes the containers, their network, their image and their disks. The logs stay in `home`.
 
-    def __init__(self, binary: Path, lying_coordinator: Path, home: Path, stack: contextlib.ExitStack, profiled: Path | None) -> None:
+    With a `chain`, the network is backed by a reserve contract on it. Otherwise it is a test network with a faucet.
+    """
+
+    def __init__(self, binary: Path, lying_coordinator: Path, home: Path, stack: contextlib.ExitStack, *,
+                 chain: Chain | None, dispute_s: int, profiled: Path | None) -> None:
+        self.chain, self.contract, self.dispute_s = chain, "", dispute_s
         self.binary, self.home, self.stack, self.name = binary, home, stack, f"matrixai-soak-{os.getpid()}"
         self.image = self.build_image()
         # This range is reserved for benchmarks (RFC 2544), and an internal network has no route to anything else.
@@ -90,8 +113,11 @@ class Cluster:
         call(binary, "certs", "ca", "--dir", home / "certs")
         self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses, "MATRIXAI_TLS_CA": str(home / "certs/ca.pem")}
         self.start_coordinators(profiled)
+        self.found()
         self.front = self.start_lying_coordinator(lying_coordinator)
         self.start_workers(profiled)
+        if chain:
+            self.start_sender_and_fund_bank(chain)
 
     def build_image(self) -> str:
         root = self.home / "image"
@@ -102,9 +128,9 @@ class Cluster:
         (root / "usr/bin/sha1sum").write_text('#!/bin/sh\nexec busybox sha1sum "$@"\n')
         (root / "usr/bin/sha1sum").chmod(0o755)
         crun = shutil.copy(str(shutil.which("crun")), root / "usr/bin")
-        (faketime,) = glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        (faketime,) = glob(FAKETIME)
         shutil.copy(faketime, root / "lib/libfaketime.so")
-        for library in shared_libraries(faketime, crun):
+        for library in set(shared_libraries(faketime, crun, *add_python(root))):
             call("install", "-D", library, f"{root}{library}")
         add_busybox(self.home / "box")
         call("docker", "save", "--output", self.home / "box.tar", self.import_image(self.home / "box", f"{self.name}-box"))
@@ -136,18 +162,48 @@ class Cluster:
         self.stack.callback(call, "sh", "-c", 'docker logs "$0" > "$1" 2>&1', node.container, node.home / "log.txt")
 
     def start_coordinators(self, profiled: Path | None) -> None:
+        # The faults of a coordinator's network also affect its connection to the chain.
+        chain_option = f" --chain-url {relay(self.chain.url, f'{self.prefix}.1', self.stack)}" if self.chain else ""
         for node in self.coordinators:
             key = call(self.binary, "coordinator", "key", "--data", node.home / "disk/data")
             call(self.binary, "certs", "node", key, "--dir", self.home / "certs", "--host", f"{node.address},{self.prefix}.1")
             for suffix in ("pem", "key"):
                 shutil.copy(self.home / f"certs/node-{key[:8]}.{suffix}", node.home / f"tls.{suffix}")
             line = f"coordinator --data /node/disk/data --grpc {node.address}:7600 --web {node.address}:7680 --tls-cert /node/tls.pem --tls-key /node/tls.key"
-            self.launch(node, line, *(self.heap_profiler(node, profiled) if profiled and node is self.coordinators[1] else []))
-        keys = [node.home / "disk/data/founding.key" for node in self.coordinators]
-        until("the coordinators have started", lambda: all(node.starts() for node in self.coordinators))
+            self.launch(node, line + chain_option, *(self.heap_profiler(node, profiled) if profiled and node is self.coordinators[1] else []))
+        until("the coordinators have started", lambda: all(node.starts() for node in self.coordinators), deadline_s=START_S)
+
+    def found(self) -> None:
+        """Bootstraps the cluster, and lets closed jobs retire at once."""
+        money = "--test"
+        if self.chain:
+            self.contract = self.deploy_reserve(self.chain)
+            money = f"--reserve {self.contract} --chain-url {self.chain.url}"
         admins = " ".join(f"--admin {self.run('account key', key=name)['key']}" for name in ("first", "second"))
-        founding = " ".join(f"--bootstrap-key {key}" for key in keys)
-        self.run(f"cluster init --test --stake 0 --dispute 1min --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
+        founding = " ".join(f"--bootstrap-key {node.home}/disk/data/founding.key" for node in self.coordinators)
+        self.run(f"cluster init {money} --stake 0 --dispute {self.dispute_s}s --tolerate 1 --admin-threshold 2 {admins} {founding}", key="first")
+        proposal = self.run("admin retirement --count 0", key="first")["proposal"]
+        self.run(f"admin approve {proposal}", key="second")
+
+    def deploy_reserve(self, chain: Chain) -> str:
+        guardian = self.run("reserve wallet guardian.wallet", key="first")["address"]
+        terms = f"--delay 3s --daily-cap 1000000 --sweep-fee {mai(SWEEP_FEE)} --sweep-min {mai(SWEEP_MIN)} --withdrawal-fee {mai(WITHDRAWAL_FEE)}"
+        line = f"reserve deploy --chain-url {chain.url} --wallet {chain.wallets[DEPLOYER_WALLET]} --token {chain.token} --guardian {guardian} {terms}"
+        return str(self.run(line, key="first")["contract"])
+
+    def start_sender_and_fund_bank(self, chain: Chain) -> None:
+        send = [str(self.binary), "--output=json", "reserve", "send", "--chain-url", chain.url, "--wallet", chain.wallets[SENDER_WALLET]]
+        Server(self.home / "sender.txt", [*self.with_environment(), *send], self.stack)
+        chain.transfer(chain.wallets[BANK_WALLET], self.run("account pay-in", key="bank")["address"], BANK_MAI * TOKEN + SWEEP_FEE)
+        credited = f"the first pay-in of {BANK_MAI} MAI is credited (see sender.txt, chain.txt and the coordinators' logs)"
+        until(credited, lambda: Decimal(self.run("account show", key="bank")["balance"]) == BANK_MAI, deadline_s=START_S)
+
+    def open_funded_account(self, key: str) -> None:
+        account = self.run("account new", key=key)["account"]
+        if self.chain:
+            self.run(f"account transfer {account} {FUNDS_MAI}", key="bank")
+        else:
+            self.run(f"faucet {FUNDS_MAI}", key=key)
 
     def heap_profiler(self, node: Node, binary: Path) -> list[str]:
         """Returns the options of Docker that run a node's `binary` on jemalloc. It replaces libfaketime, because the two deadlock at start-up."""
@@ -187,7 +243,9 @@ class Cluster:
             self.launch(node, line, *NESTED_CONTAINERS, *profiler, *allocator, *(self.falsified_programs() if node is self.liar else []))
         for node in self.workers:
             self.offer(node)
-        until("all machines are measured", lambda: len(self.run("offer list", key="first")) == WORKERS)
+
+    def await_offers(self, count: int) -> None:
+        until(f"all {count} machines are measured", lambda: len(self.run("offer list", key="first")) == count)
 
     def falsified_programs(self) -> list[str]:
         """Returns the options of Docker that make a worker lie, both as a provider and as a verifier.
@@ -209,10 +267,13 @@ class Cluster:
         node.owner = self.run("account new", key=node.name)["account"]
         shutil.copy(key, node.home / "owner.key")
 
-    def offer(self, node: Node) -> None:
+    def offer(self, node: Node, price: str = "0.1") -> None:
         until(f"{node.name} is enrolled", lambda: self.run("machine list", key=node.name))
         node.machine = self.run("machine list", key=node.name)[0]["machine"]
-        self.run(f"offer make {node.machine} --price 0.1 --valid 30d", key=node.name)
+        self.run(f"offer make {node.machine} --price {price} --valid 30d --yes", key=node.name)
+
+    def machine_status(self, node: Node) -> str:
+        return str(self.run("machine list", key=node.name)[0]["status"])
 
     def replace_liar(self) -> None:
         """Lets the lying worker return as a new machine of a new account, as a convicted provider can."""
@@ -222,16 +283,24 @@ class Cluster:
         call("docker", "start", self.liar.container)
         self.offer(self.liar)
 
+    def with_environment(self) -> list[str]:
+        """Returns the start of a command line that runs a program in `home`, with only the clients' variables and therefore without a proxy."""
+        return ["env", "--ignore-environment", f"--chdir={self.home}", *(f"{name}={value}" for name, value in self.env.items())]
+
     def run(self, line: str, *last: str, key: str) -> Any:
         """Runs a command as the account `key`, and returns the last JSON value that it prints. Raises CommandError if it fails."""
         return self.run_with_stderr(line, *last, key=key)[0]
 
-    def run_with_stderr(self, line: str, *last: str, key: str) -> tuple[Any, str]:
+    def attempt(self, line: str, *last: str, key: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command as the account `key`, whatever its exit status. Raises CommandError if it hangs."""
         command = [str(self.binary), "--output=json", f"--key={self.home}/{key}.key", *line.split(), *last]
         try:
-            done = subprocess.run(command, cwd=self.home, env=self.env, input="", capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
+            return subprocess.run(command, cwd=self.home, env=self.env, input="", capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
         except subprocess.TimeoutExpired as error:
             raise CommandError("hung", f"{line}: {error.stderr!r}") from error
+
+    def run_with_stderr(self, line: str, *last: str, key: str) -> tuple[Any, str]:
+        done = self.attempt(line, *last, key=key)
         value = json.loads(done.stdout.splitlines()[-1]) if done.stdout else {}
         if done.returncode:
             code = value.get("error", {}).get("code", f"exit {done.returncode}") if isinstance(value, dict) else f"exit {done.returncode}"

@@ -10,6 +10,10 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 
 from soak_cluster import DISK_SIZE, Cluster, Node, call, until
 
+Fault = Callable[[Cluster, Node, random.Random], AbstractContextManager[None]]
+# A pause gives the running tasks 30 s, and the coordinators need a few more to notice it.
+PAUSE_S = 120
+
 
 def running_pid(node: Node) -> int:
     """Waits until a node runs, and returns its process id. That is never 0, which would name this script's process group."""
@@ -110,8 +114,25 @@ def falsified_files(cluster: Cluster, _: Node, __: random.Random) -> Iterator[No
     yield
 
 
-FAULTS: list[Callable[[Cluster, Node, random.Random], AbstractContextManager[None]]] = [
+@contextmanager
+def paused(cluster: Cluster, node: Node, draw: random.Random, control: Callable[[str], object]) -> Iterator[None]:
+    """Pauses a worker as its owner would. `control` runs a subcommand of `matrixai worker` for it. The ledger must notice both changes."""
+    control(draw.choice(["pause", "pause --now"]))
+    try:
+        until(f"{node.name} is offline after `worker pause`", lambda: cluster.machine_status(node) == "offline", deadline_s=PAUSE_S)
+        yield
+    finally:
+        control("resume")
+    until(f"{node.name} is online after `worker resume`", lambda: cluster.machine_status(node) != "offline", deadline_s=PAUSE_S)
+
+
+def owner_pause(cluster: Cluster, node: Node, draw: random.Random) -> AbstractContextManager[None]:
+    return paused(cluster, node, draw, lambda line: cluster.run(f"worker {line} --data {node.home}/disk/data", key=node.name))
+
+
+FAULTS: list[Fault] = [
     kill, outage, pause, isolation, partial_partition, loss, delay, full_disk, clock_jump, falsified_files,
 ]
+WORKER_FAULTS: list[Fault] = [*FAULTS, owner_pause]
 # A server whose disk is full re-executes itself.
 RESTARTING = [kill, outage, full_disk]

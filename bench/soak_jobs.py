@@ -1,12 +1,15 @@
-"""The jobs of soak.py. Each kind has its own buyer, and raises WrongResult if its result differs from the reference."""
+"""The jobs of soak.py. Each kind has its own buyer, and raises a Violation if, for example, its result differs from the reference."""
 
 import hashlib
 import json
+import shlex
 import shutil
+import time
 import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import BrokenExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -17,11 +20,15 @@ from soak_cluster import (
     ROOT,
     Cluster,
     CommandError,
+    Node,
     call,
     until,
 )
+from soak_findings import LostCommand, Violation, WrongResult
 
-TASKS = 4
+TASKS, CALLS = 4, 40
+# The jobs of these kinds use the features that need the most setup, so the trial begins with them.
+KINDS = ["executor", "team", "windows", "history", "array", "verified", "wasm", "encrypted", "training", "inference", "table", "volume", "workspace", "gateway"]
 TRAINING = "train --data example:stories --layers 1 --width 32 --heads 2 --inner 64 --steps 12 --batch 4 --sync step --seed 1"
 INFERENCE = "infer --model model --input prompts.txt --max-tokens 8"
 RENT = "--budget 1 --yes"
@@ -32,10 +39,6 @@ PRODUCT = rb"""
 #include <stdlib.h>
 int main(int n, char **a) { printf("%d\n", getenv("MATRIXAI_TASKS") ? atoi(a[1]) * atoi(a[2]) : -1); }
 """
-
-
-class WrongResult(Exception):
-    pass
 
 
 def expect(got: object, wanted: object) -> None:
@@ -57,14 +60,22 @@ def outputs(job: Any) -> list[str]:
 
 
 class Jobs:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.home = cluster, cluster.home
+    def __init__(self, cluster: Cluster, kinds: list[str], windows_worker: Node | None) -> None:
+        self.cluster, self.home, self.windows_worker = cluster, cluster.home, windows_worker
         self.repeated_proofs = 0
-        kinds = [self.array, self.verified, self.wasm, self.encrypted, self.training, self.inference, self.table, self.volume, self.workspace, self.gateway]
-        self.kinds: dict[str, Callable[[int], None]] = {kind.__name__: kind for kind in kinds}
-        for buyer in self.kinds:
-            cluster.run("account new", key=buyer)
-            cluster.run("faucet 100", key=buyer)
+        self.kinds: dict[str, Callable[[int], None]] = {kind: getattr(self, kind) for kind in kinds}
+        for buyer in KINDS:
+            cluster.open_funded_account(buyer)
+        (self.home / "members").mkdir()
+        cluster.run("access add lead --role admin --daily-budget 100 --out members/lead.key", key="team")
+        # These are the names of the members whose revocation has been acknowledged.
+        self.revoked: set[str] = set()
+        # For each completed job of the kind `history`, this is its output.
+        self.completed: dict[str, str] = {}
+        # The Python package would pass this script's environment on to the program.
+        self.launcher = self.home / "launcher"
+        self.launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*cluster.with_environment(), str(cluster.binary)])} "$@"\n')
+        self.launcher.chmod(0o755)
         (self.home / "prompts.txt").write_text("Once upon a time\nThe little\nOne day\n")
         cluster.run(f"{TRAINING} --here --out model", key="training")
         cluster.run(f"{INFERENCE} --here --out answers", key="inference")
@@ -107,9 +118,106 @@ class Jobs:
         self.rejected.update(job["verification"]["rejected"])
         expect(outputs(job), [hashlib.sha1(f"{turn} {index}\n".encode()).hexdigest() + "  -\n" for index in range(TASKS)])
 
-    def wasm(self, turn: int) -> None:
-        job = self.cluster.run(f"run {RENT} --require-check --wasm product.wasm --tasks {TASKS} -- {turn} {{index}}", key="wasm")
+    def multiply(self, turn: int, *options: str, key: str) -> Any:
+        job = self.cluster.run(f"run {RENT} --require-check --wasm product.wasm --tasks {TASKS}", *options, "--", str(turn), "{index}", key=key)
         expect(outputs(job), [f"{turn * index}\n" for index in range(TASKS)])
+        return job
+
+    def wasm(self, turn: int) -> None:
+        self.multiply(turn, key="wasm")
+
+    def windows(self, turn: int) -> None:
+        """Runs WASI tasks on the Windows worker, and has Linux workers verify all of them."""
+        assert self.windows_worker
+        machine = self.windows_worker.machine
+        try:
+            job = self.multiply(turn, f'--where=machine == "{machine}"', "--verifiers=true", "--verify=100%", key="windows")
+        except CommandError as error:
+            if error.code != "no_machines":
+                raise
+            # The message may name the query as the cause. That is false for the other kinds, but true here.
+            raise CommandError(error.code, "the Windows worker or its verifier is busy or offline") from error
+        if (machines := {task["machine"] for task in job["results"]}) != {machine}:
+            raise Violation(f"the job has asked for the machine {machine}, and has run on {machines}")
+
+    def executor(self, turn: int) -> None:
+        """Calls a function with a large shared argument, in interpreters on up to two rented machines."""
+        # The package is imported here, so that the script can report its absence among the other prerequisites.
+        import matrixai
+
+        def salted_digest(data: bytes, salt: int, pause_s: float) -> str:
+            time.sleep(pause_s)
+            return hashlib.sha256(data + bytes([salt])).hexdigest()
+
+        data = hashlib.shake_128(str(turn).encode()).digest(1 << 18)
+        try:
+            pool = matrixai.Cluster(key=self.home / "executor.key", program=self.launcher).executor(2, budget="1", rent=2)
+            try:
+                futures = [pool.submit(salted_digest, data, salt, 0.2) for salt in range(CALLS)]
+                results = [future.result(COMMAND_TIMEOUT_S) for future in futures]
+            finally:
+                pool.terminate_workers()
+        except matrixai.MatrixAIError as error:
+            raise CommandError(error.code, str(error)) from error
+        except BrokenExecutor as error:
+            raise CommandError("broken_executor", str(error)) from error
+        except TimeoutError as error:
+            raise CommandError("hung", "a call of the executor has not returned") from error
+        expect(results, [salted_digest(data, salt, 0) for salt in range(CALLS)])
+
+    def expect_refusal(self, code: str, line: str, key: str) -> None:
+        try:
+            self.cluster.run(line, key=key)
+        except CommandError as error:
+            if error.code == code:
+                return
+            raise Violation(f"expected the refusal {code}, got {error}") from error
+        raise (LostCommand if code == "key_revoked" else Violation)(f"`{line}` has succeeded instead of being refused with {code}")
+
+    def team(self, turn: int) -> None:
+        """An admin's delegated key adds a member, who runs a job. The admin then revokes the member while a second job is open."""
+        run, name = self.cluster.run, f"member-{turn}"
+        member, lead = f"members/{name}", "members/lead"
+        run(f"access add {name} --role submit --daily-budget 5 --out {member}.key", key=lead)
+        try:
+            self.expect_refusal("beyond_role", f"account transfer {self.cluster.honest[0].owner} 1", member)
+            expect(outputs(run(f"run {RENT} --no-folder -- echo {turn}", key=member)), [f"{turn}\n"])
+            job = run(f"run {RENT} --no-folder --detach -- sleep 3600", key=member)["job"]
+        finally:
+            run(f"access revoke {name} --cancel-jobs", key=lead)
+            self.revoked.add(name)
+            self.expect_refusal("key_revoked", f"volume create {name}", member)
+        # A fault of its machine may have ended the job before the revocation.
+        if (state := run(f"job status {job}", key="team")["state"]) not in ("cancelled", "failed"):
+            raise LostCommand(f"the job {job} is {state} after `access revoke --cancel-jobs`")
+
+    def check_revocations(self) -> None:
+        members = {member["name"] for member in self.cluster.run("access list", key="team")}
+        if "lead" not in members or members & self.revoked:
+            raise LostCommand(f"the team must have the member lead and no revoked one, but has {sorted(members)}")
+
+    def check_completed(self, job: str) -> None:
+        """Reads an earlier job of the kind `history`. It has retired if its pay is no longer locked."""
+        try:
+            state = self.cluster.run(f"job status {job}", key="history")["state"]
+        except CommandError as error:
+            if error.code not in ("not_found", "data_loss"):
+                raise
+            state = error.code
+        if state != "completed":
+            raise LostCommand(f"the job {job} was completed, and its state is now {state}")
+        expect([task["stdout"] for task in self.cluster.run(f"job output {job}", key="history")], [self.completed[job]])
+
+    def history(self, turn: int) -> None:
+        """Reads an old job and runs one that depends on it, so the coordinators must recall the old one from their records."""
+        dependency = ""
+        if self.completed:
+            old = list(self.completed)[(len(self.completed) - 1) // 2]
+            self.check_completed(old)
+            dependency = f"--after {old}"
+        job = self.cluster.run(f"run {RENT} --no-folder {dependency} -- echo {turn}", key="history")
+        expect(outputs(job), [f"{turn}\n"])
+        self.completed[job["job"]] = f"{turn}\n"
 
     def encrypted(self, turn: int) -> None:
         data = hashlib.shake_128(str(turn).encode()).digest(1 << 20)
@@ -155,7 +263,8 @@ class Jobs:
         lost = self.saved[buyer] - {line for path in out.glob("turns") for line in path.read_text().split()}
         # Each loss is reported once, so that it does not fail all later turns.
         self.saved[buyer] -= lost
-        expect(lost, set())
+        if lost:
+            raise LostCommand(f"the volume lacks the saved turns {sorted(lost)}")
 
     def volume(self, turn: int) -> None:
         job = self.cluster.run(f"run {RENT} {BOX} --no-folder -- sh -c", f"echo {turn} >> /data/turns; sleep {turn % 10}", key="volume")
