@@ -34,8 +34,17 @@ VM_RUNNER = "cargo build --release -p matrixai-vm --example measure"
 
 
 def growth_percent(output: Output, process: str) -> list[float]:
-    samples = [pair for name, pair in output["growth"].items() if name.startswith(process) and name.endswith("memory_kib")]
-    return span(100 * (last / middle - 1) for middle, last in samples)
+    return span(percent for name, percent in output["memory_growth_percent"].items() if name.startswith(process))
+
+
+def soak_note(output: Output) -> str:
+    return ", ".join([f"{sum(output['faults'].values()):,} faults", *(f"without the {part}" for part in output["omitted"])])
+
+
+def reserve_note(output: Output) -> str:
+    if "backed network" in output["omitted"]:
+        return "without a reserve contract"
+    return f"{output['reserve']['pay_ins']:,} pay-ins, {output['reserve']['withdrawals']:,} withdrawals"
 
 
 def soak_violations(output: Output, of_growth: bool) -> int:
@@ -126,9 +135,16 @@ BENCHMARKS = [
         Figure("jobs", "Rate of small jobs relative to no tolerance", lambda o: o.number(r"^jobs-tolerant\.jobs_per_s: .* ratio #"), digits=2, at_least=0.55),
     ]),
 
-    Benchmark("soak", "many-jobs-under-faults", "cargo build --release -p matrixai --example lying_coordinator && sudo python3 bench/soak.py $MATRIXAI", CLUSTER, [
-        Figure("violations", "Violations concerning money, results or convictions", lambda o: soak_violations(o, False), at_most=0,
-               note=lambda o: f"{sum(o['faults'].values()):,} faults"),
+    Benchmark("soak", "many-jobs-under-faults",
+              "deploy/chain/build.sh && cargo build --release -p matrixai --example lying_coordinator"
+              " && sudo env PATH=$PATH HOME=$HOME python3 bench/soak.py $MATRIXAI",
+              (*CLUSTER, "proto/chain", "cli/sender", "deploy/chain", "sdk/python/src"), [
+        Figure("money", "Money created or lost, including the reserve contract", itemgetter("money_created_or_lost_mai"), "MAI", at_most=0, note=reserve_note),
+        Figure("commands", "Acknowledged commands lost", itemgetter("acknowledged_commands_lost"), at_most=0),
+        Figure("results", "Wrong results", itemgetter("wrong_results"), at_most=0,
+               note=lambda o: f"{sum(of.get('right', 0) for kind, of in o['outcomes'].items() if kind != 'transfer'):,} right"),
+        Figure("providers", "Money lost by honest providers", itemgetter("money_lost_by_honest_providers_mai"), "MAI", at_most=0),
+        Figure("violations", "Violations concerning money, results or convictions", lambda o: soak_violations(o, False), at_most=0, note=soak_note),
         Figure("growth", "Measures of memory, threads and open files that grew by over 5 %", lambda o: soak_violations(o, True), at_most=0,
                note=lambda o: f"of {len(o['growth'])}"),
         Figure("coordinator", "Growth of a coordinator's memory", lambda o: growth_percent(o, "coordinator"), "%", at_most=5),
