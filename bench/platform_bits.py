@@ -6,7 +6,7 @@
     PYTHONPATH=deploy/platforms python3 bench/platform_bits.py speed MATRIXAI MATRIXAI.EXE [--model NAME_OR_DIRECTORY]
 
 `hashes` counts the differences in the known answers of every code path, in drilling work units, and in the answers and trainings of a tiny
-model of every family. `speed` alternates between the programs on all cores, and reports the ratios of their median speeds in a LoRA
+model of every family. `speed` alternates between the programs on all cores, and reports the median ratio of adjacent runs in a LoRA
 fine-tune and in decoding. Both programs must have been built with the same profile. The speeds exclude the time to start and to load the model.
 """
 
@@ -23,7 +23,8 @@ import bits
 from programs import Program
 from tiny_models import tiny_models, write_tokenizer
 
-ROUNDS = 3
+# On a shared machine, consecutive runs of one program can differ by a quarter, which is more than the target allows between the two.
+ROUNDS = 10
 STORY = "The miller's daughter counted {} sacks of flour, loaded them on the cart, and drove to the market in the next town. "
 
 
@@ -53,12 +54,17 @@ def rates(program: Program, model: str) -> dict[str, Any]:
 
 
 def speed(linux: Program, windows: Program, model: str) -> dict[str, Any]:
-    rounds = [(rates(linux, model), rates(windows, model)) for _ in range(ROUNDS)]
+    rounds = []
+    for number in range(ROUNDS):
+        # Each program goes first in half of the rounds, so that a drift of the machine's speed favours neither.
+        order = -1 if number % 2 else 1
+        rounds.append([rates(program, model) for program in (linux, windows)[::order]][::order])
     assert len({one["results"] for pair in rounds for one in pair}) == 1, "the programs have computed different results"
     figures = {}
     for work in ("training", "decoding"):
         of_linux, of_windows = (statistics.median(one[work] for one in side) for side in zip(*rounds, strict=True))
-        figures[work] = {"linux": of_linux, "windows": of_windows, "ratio": of_windows / of_linux}
+        ratios = sorted(on_windows[work] / on_linux[work] for on_linux, on_windows in rounds)
+        figures[work] = {"linux": of_linux, "windows": of_windows, "ratio": statistics.median(ratios), "ratios": ratios}
     return figures
 
 

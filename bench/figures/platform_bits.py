@@ -12,7 +12,8 @@ def command(measure: str) -> str:
 
 def relative_speed(work: str, text: str) -> Figure:
     def rates(output: Output) -> str:
-        return f"{output[work]['windows']:.1f} and {output[work]['linux']:.1f} tokens/s"
+        speeds, (lowest, *_, highest) = output[work], output[work]["ratios"]
+        return f"{speeds['windows']:.0f} and {speeds['linux']:.0f} tokens/s; single pairs {lowest:.2f} to {highest:.2f}"
 
     return Figure(work, f"Speed of {text} under Wine relative to Linux", lambda o: o[work]["ratio"], digits=2, at_least=0.9, note=rates)
 
