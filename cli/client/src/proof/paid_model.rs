@@ -66,7 +66,8 @@ impl PaidModel {
     /// Moves the model and its proof. The user's own files stay where they are.
     ///
     /// # Errors
-    /// Fails if the other directory cannot be created on the same file system.
+    /// Fails if the other directory cannot be created on the same file system, or if a file cannot
+    /// be renamed. The files that have been moved by then are moved back.
     pub fn move_aside(&self) -> Result<()> {
         let mut names = earlier_files(&self.directory)?;
         if readme::is_generated(&ModelDirectory(self.directory.clone())) {
@@ -74,20 +75,43 @@ impl PaidModel {
         }
         // The markers go last, so that the next run completes an interrupted move.
         names.extend([PICTURE, EVIDENCE, RECEIPT]);
-        self.move_files(&names).map_err(|error| self.failure(error))
+        let (is_new, mut moved) = (!self.aside.exists(), Vec::new());
+        let Err(error) = self.move_files(&names, &mut moved) else { return Ok(()) };
+        let error = self.failure(error);
+        // The markers return first, so that the next run can complete the move if this fails too.
+        while let Some(name) = moved.last()
+            && rename(&self.aside.join(name), &self.directory.join(name)).is_ok()
+        {
+            moved.pop();
+        }
+        if !moved.is_empty() {
+            let (names, directory) = (moved.join(", "), self.directory.display());
+            return Err(
+                error.with_detail(format!("; {names} could not be moved back to {directory}"))
+            );
+        }
+        if is_new {
+            // A directory that stays contains no part of the model.
+            fs::remove_file(self.aside.join(MANIFEST)).ok();
+            fs::remove_dir(&self.aside).ok();
+        }
+        Err(error)
     }
 
     fn failure(&self, error: io::Error) -> Error {
         Error::local(&format!("move the earlier model to {}", self.aside.display()), error)
     }
 
-    fn move_files(&self, names: &[&str]) -> io::Result<()> {
+    /// Moves the files that exist, and appends the name of each to `moved`.
+    fn move_files<'a>(&self, names: &[&'a str], moved: &mut Vec<&'a str>) -> io::Result<()> {
         fs::create_dir_all(&self.aside)?;
         // The proof includes the training data, which the directory's mode may keep private.
         fs::set_permissions(&self.aside, fs::metadata(&self.directory)?.permissions())?;
         fs::copy(self.directory.join(MANIFEST), self.aside.join(MANIFEST))?;
-        for name in names.iter().filter(|name| self.directory.join(name).exists()) {
-            rename(&self.directory.join(name), &self.aside.join(name))?;
+        for &name in names.iter().filter(|name| self.directory.join(name).exists()) {
+            rename(&self.directory.join(name), &self.aside.join(name))
+                .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+            moved.push(name);
         }
         sync_parent(&self.aside.join(MANIFEST))?;
         sync_parent(&self.aside)
@@ -126,5 +150,20 @@ mod tests {
         assert_eq!(Vec::from_iter(moved.iter().map(weights)), ["1", "2", "3"]);
         assert!(moved[0].ends_with("model.ababababab") && moved[1].ends_with("model.ababababab.2"));
         assert_eq!(fs::read_to_string(directory.join("README.md")).unwrap(), "My notes");
+    }
+
+    #[test]
+    fn a_failed_move_is_rolled_back_and_names_the_file() {
+        let home = tempfile::tempdir().unwrap();
+        let directory = home.path().join("model");
+        write(&directory, &[("model.safetensors", "1"), (PICTURE, ""), (RECEIPT, "{}")]);
+        let paid = PaidModel::find(&directory).unwrap();
+        fs::create_dir_all(paid.aside.join(PICTURE)).unwrap();
+
+        let error = paid.move_aside().unwrap_err();
+        assert!(error.message().contains(PICTURE), "{error}");
+        for name in ["model.safetensors", EVIDENCE, RECEIPT] {
+            assert!(directory.join(name).exists() && !paid.aside.join(name).exists(), "{name}");
+        }
     }
 }
