@@ -12,6 +12,7 @@ mod memory;
 pub(crate) mod merge;
 mod progress;
 pub(crate) mod rented;
+mod rescue;
 pub(crate) mod resources;
 mod resumption;
 mod scoring;

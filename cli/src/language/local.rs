@@ -5,6 +5,7 @@ use super::{
     interrupt::Interrupt,
     line, memory, next_steps,
     progress::{StepSource, TrainingProgress},
+    rescue::save_or_rescue,
     resources::{self, device_error},
     resumption::Checkpoints,
 };
@@ -142,7 +143,9 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let LocalSteps { model, checkpoints, .. } = source;
     let ended = (&steps, checkpoints.exists());
     let directory = if steps.interrupted { out.path_if_interrupted() } else { directory };
-    let mut outcome = conclude((&prepared, &options), training_run, ended, &model, directory)?;
+    let mut outcome = save_or_rescue(directory, "the model", |to| {
+        conclude((&prepared, &options), training_run, ended, &model, to)
+    })?;
     if !steps.interrupted {
         checkpoints.remove();
     }

@@ -9,6 +9,7 @@ use super::{
     local::{self, LocalOutcome},
     market,
     progress::{StepSource, TrainingProgress},
+    rescue::save_or_rescue,
 };
 use crate::{args::ModelMarketArgs, commands::CliContext, inputs, output, tracking::Tracker};
 use matrixai_answers::{frames::FRAME_BYTES_MAX, training::PASS_BYTES_MAX};
@@ -239,7 +240,7 @@ fn train(
             let (model, evidence) = (&*source.trainer.adapter_model(), source.stages.evidence());
             let (start, result) =
                 (adapter.as_ref().map(WeightFile::bytes), (steps.weights_step, model.trained()));
-            return save_or_rescue(directory, |to| {
+            return save_or_rescue(directory, "the adapter", |to| {
                 super::earlier_model::move_aside(to, None)?;
                 let outcome =
                     local::conclude((prepared, options), run, (&steps, false), model, to)?;
@@ -256,25 +257,6 @@ fn train(
     }
     Err(Error::refused("checks have contradicted the machines, so no adapter is saved")
         .named("machines_failed"))
-}
-
-/// Saves the adapter. It is paid for and exists nowhere else, so it goes to a private temporary
-/// directory if its own cannot be written.
-fn save_or_rescue(
-    directory: &Path,
-    save: impl Fn(&Path) -> Result<LocalOutcome>,
-) -> Result<LocalOutcome> {
-    save(directory).or_else(|error| {
-        let rescued = matrixai_client::transfer::random().ok().and_then(|name| {
-            let spare = std::env::temp_dir().join(format!("matrixai-{}", hex::encode(&name[..8])));
-            matrixai_platform::fs::create_private_dir(&spare).ok()?;
-            let outcome = save(&spare).inspect_err(|_| drop(std::fs::remove_dir_all(&spare)));
-            Some((outcome.ok()?, spare))
-        });
-        let Some((outcome, path)) = rescued else { return Err(error) };
-        let hint = format!("; the adapter is saved in {} instead", path.display());
-        Ok(LocalOutcome { verdict: Err(error.with_hint(hint)), ..outcome })
-    })
 }
 
 /// Completes the proof of a saved adapter with the ledger's records. The user can repeat this later,

@@ -251,8 +251,10 @@ fn replace(directory: &Path, earlier: &[&str], files: &[(String, Vec<u8>)]) -> i
         replacement.file().sync_all()?;
         replacements.push(replacement);
     }
-    for replacement in replacements {
-        replacement.commit(Survives::Kill)?;
+    for (replacement, name) in replacements.into_iter().zip(&names) {
+        replacement
+            .commit(Survives::Kill)
+            .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
     }
     sync_parent(&directory.join(MANIFEST))?;
     earlier
