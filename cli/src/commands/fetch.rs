@@ -128,7 +128,10 @@ pub(super) async fn download_outputs(
     client: &Client,
     job: &v1::Job,
 ) -> Result<Value> {
-    let fetched = client.fetch_outputs_into_project(job, Path::new(""), &context.key).await?;
+    let fetched = client.fetch_outputs_into_project(job, Path::new(""), &context.key).await;
+    let fetched = fetched.map_err(|error| {
+        error.with_hint(format!("; `matrixai fetch {}` gets the job's files", short_id(&job.id)))
+    })?;
     let mut notes = Vec::new();
     if !fetched.files.is_empty() || fetched.links + fetched.folders > 0 {
         let names = fetched

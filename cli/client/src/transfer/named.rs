@@ -1,10 +1,11 @@
 //! Uploads and downloads the named artifacts of encrypted training and inference jobs.
 
-use super::{FailoverDownload, Received, TransferProgress, content::Content};
+use super::{
+    FailoverDownload, Received, TransferProgress, content::Content, saving::rename_or_remove,
+};
 use crate::{Client, Error, Result, TransferDirection};
 use matrixai_encryption::{Cipher, NamedArtifact};
 use matrixai_model::WeightFile;
-use matrixai_platform::fs::rename;
 use matrixai_proto::artifacts::Download;
 use matrixai_protocol::{Hash, sha256};
 use std::{
@@ -105,7 +106,7 @@ impl Client {
         let decrypt = move || {
             let file = File::options().read(true).write(true).open(&partial)?;
             match cipher.decrypt_named_file(&hash, &file)? {
-                Ok(()) => rename(&partial, &target)
+                Ok(()) => rename_or_remove(&partial, &target)
                     .and_then(|()| file.metadata())
                     .map(|found| Ok(found.len())),
                 Err(tampered) => fs::remove_file(&partial).map(|()| Err(tampered)),

@@ -83,7 +83,7 @@ pub(super) async fn save_at_most(
             return Err(Error::refused(reason));
         }
         drop(written);
-        rename(&partial, path).map_err(local)?;
+        rename_or_remove(&partial, path).map_err(local)?;
     }
     // An executable file becomes executable for those who can read it, and no read permission is
     // added.
@@ -101,6 +101,11 @@ pub(super) async fn save_at_most(
         return Err(local(error));
     }
     Ok(saved.len())
+}
+
+/// Gives a complete download its final name, and removes it if that fails.
+pub(super) fn rename_or_remove(partial: &Path, path: &Path) -> io::Result<()> {
+    rename(partial, path).inspect_err(|_| drop(fs::remove_file(partial)))
 }
 
 /// Returns the hashes of the artifacts that make up an unencrypted file.
@@ -227,5 +232,21 @@ pub(crate) fn hash_file(file: &mut File) -> io::Result<(Sha256, u64)> {
         }
         hasher.update(buffer.get(..read).unwrap_or_default());
         bytes += read as u64;
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_that_cannot_be_renamed_is_removed() {
+        let home = tempfile::tempdir().unwrap();
+        let (partial, path) = (home.path().join("result.part"), home.path().join("result"));
+        fs::write(&partial, "1").unwrap();
+        fs::create_dir(&path).unwrap();
+        assert!(rename_or_remove(&partial, &path).is_err());
+        assert!(!partial.exists());
     }
 }
