@@ -1,5 +1,6 @@
 //! The error type of the library.
 
+use matrixai_platform::names::NameRules;
 use matrixai_proof::audit::ProofError;
 use std::{borrow::Cow, fmt};
 
@@ -65,9 +66,15 @@ impl Error {
         Self::new(ErrorKind::Refused, message)
     }
 
-    /// Creates an error of the kind [`ErrorKind::Local`] that reads "cannot ACTION: CAUSE".
+    /// Creates an error of the kind [`ErrorKind::Local`] that reads "cannot ACTION: CAUSE". It has a
+    /// hint if the cause is one that Windows reports for a file that another program has open.
     pub fn local(action: &str, cause: impl fmt::Display) -> Self {
-        Self::new(ErrorKind::Local, format!("cannot {action}: {cause}"))
+        let cause = cause.to_string();
+        Self::new(ErrorKind::Local, format!("cannot {action}: {cause}")).with_hint(open_file_hint(
+            NameRules::LOCAL,
+            action,
+            &cause,
+        ))
     }
 
     /// Sets a machine-readable error name that is more specific than the name of the error's kind.
@@ -133,6 +140,22 @@ impl Error {
     }
 }
 
+/// Returns the hint for a failure that an open file may have caused, or an empty string. The error
+/// code is read from the text, because many causes wrap the original `io::Error`.
+fn open_file_hint(system: NameRules, action: &str, cause: &str) -> &'static str {
+    let has_code =
+        |code: u32| system == NameRules::Windows && cause.ends_with(&format!("(os error {code})"));
+    let may_rename = ["write ", "move ", "replace "].iter().any(|verb| action.starts_with(verb));
+    // The codes are ERROR_SHARING_VIOLATION, ERROR_LOCK_VIOLATION and ERROR_ACCESS_DENIED.
+    if has_code(32) || has_code(33) {
+        "; another program may have the file open"
+    } else if has_code(5) && may_rename {
+        "; another program may have the file open, or you may lack the permission"
+    } else {
+        ""
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
@@ -165,5 +188,20 @@ mod tests {
         assert_eq!(error.hint(), Some("give one with --key"));
         assert_eq!(error.message_with_hint(), "job 7: no key; give one with --key");
         assert_eq!(Error::usage("no key").hint(), None);
+    }
+
+    #[test]
+    fn only_the_errors_of_windows_for_open_files_have_a_hint() {
+        for (system, action, code, expected) in [
+            (NameRules::Windows, "read a", 32, true),
+            (NameRules::Windows, "read a", 33, true),
+            (NameRules::Windows, "write a", 5, true),
+            (NameRules::Windows, "read a", 5, false),
+            (NameRules::Windows, "write a", 53, false),
+            (NameRules::Linux, "write a", 32, false),
+        ] {
+            let hint = open_file_hint(system, action, &format!("Failed. (os error {code})"));
+            assert_eq!(hint.contains("file open"), expected, "{system:?}, {action}, {code}");
+        }
     }
 }

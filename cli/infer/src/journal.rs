@@ -79,10 +79,14 @@ pub(crate) fn encode<'a>(answers: impl Iterator<Item = &'a v1::ProvenAnswer>) ->
     answers.flat_map(|answer| answer.encode_length_delimited_to_vec()).collect()
 }
 
-/// Replaces a file atomically and durably, and returns it open at its end.
+/// Replaces a file atomically and durably, and returns it open at its end. An error names the file.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
-    Replacement::through(path, path.with_extension("part"), ORDINARY)?
-        .commit_bytes(bytes, Survives::PowerLoss)
+    Replacement::through(path, path.with_extension("part"), ORDINARY)
+        .and_then(|replacement| replacement.commit_bytes(bytes, Survives::PowerLoss))
+        .map_err(|error| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            io::Error::new(error.kind(), format!("{name}: {error}"))
+        })
 }
 
 #[cfg(test)]

@@ -288,6 +288,18 @@ fn scan(source: &Path) -> io::Result<(KeptDirectory, Tree)> {
     }
 }
 
+/// Adds the name of the first file whose opening fails with the same error, because a segment's
+/// reader does not report which of its files has failed.
+fn with_file_name(error: io::Error, dir: &KeptDirectory, files: &[ScannedFile]) -> io::Error {
+    let Some(code) = error.raw_os_error() else { return error };
+    let Some(file) = files.iter().find(|file| {
+        dir.open_file(&file.path).is_err_and(|again| again.raw_os_error() == Some(code))
+    }) else {
+        return error;
+    };
+    io::Error::new(error.kind(), format!("{}: {error}", String::from_utf8_lossy(&file.path)))
+}
+
 /// Sends the artifacts of a scan's parts in order. Returns the entries, and a notice for each omission.
 fn read(
     dir: &KeptDirectory,
@@ -299,7 +311,8 @@ fn read(
     for segment in segments::split(&tree.files) {
         let mut reader = segment.reader(dir);
         for data in reader.parts() {
-            let artifact = cipher.part_artifact(origin, &data?);
+            let data = data.map_err(|error| with_file_name(error, dir, &tree.files))?;
+            let artifact = cipher.part_artifact(origin, &data);
             parts
                 .blocking_send((sha256(&[&artifact]), artifact))
                 .map_err(|_| io::ErrorKind::BrokenPipe)?;
