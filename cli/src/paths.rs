@@ -1,8 +1,9 @@
 //! Checks every path on the command line, before a subcommand does any work.
 
-use clap::{ArgMatches, Command};
-use matrixai_client::{Result, training::is_remote_url, urls};
-use std::path::PathBuf;
+use clap::{ArgMatches, Command, parser::ValueSource};
+use matrixai_client::{Error, Result, training::is_remote_url, urls};
+use matrixai_platform::names::NameRules;
+use std::path::{Path, PathBuf};
 
 /// The arguments whose readers handle `s3://` and `hf://` themselves, by their subcommand and their id.
 const READ_REMOTELY: [(&str, &str); 7] = [
@@ -15,7 +16,8 @@ const READ_REMOTELY: [(&str, &str); 7] = [
     ("generate", "adapter"),
 ];
 
-/// Refuses a URL in any argument of the type `PathBuf`, so that a new option needs no further code.
+/// Refuses a URL, or a path that the shell has misread, in any argument of the type `PathBuf`, so that
+/// a new option needs no further code.
 ///
 /// # Errors
 /// Fails with the argument's name.
@@ -32,8 +34,29 @@ pub(crate) fn check_options(subcommand: &Command, given: &ArgMatches) -> Result<
         for path in given.try_get_many::<PathBuf>(id).ok().flatten().into_iter().flatten() {
             if !(reads_remotely && is_remote_url(path)) {
                 urls::refuse(path).map_err(|error| error.context(&name))?;
+                // A path from the environment may belong to an option that the command does not use.
+                if given.value_source(id) == Some(ValueSource::CommandLine) {
+                    check_shell_syntax(NameRules::LOCAL, path)
+                        .map_err(|error| error.context(&name))?;
+                }
             }
         }
+    }
+    Ok(())
+}
+
+/// Refuses a `~` that the shell has not expanded, and on Windows a quotation mark that it has kept.
+fn check_shell_syntax(system: NameRules, path: &Path) -> Result<()> {
+    if path.starts_with("~") && !Path::new("~").is_dir() {
+        return Err(Error::usage("the shell has not expanded `~`, and no directory has that name")
+            .with_hint(": write the full path of your home directory instead"));
+    }
+    // The arguments that follow the quotation mark become a part of the path too.
+    if system == NameRules::Windows && path.to_string_lossy().contains('"') {
+        return Err(Error::usage(
+            "the path contains a quotation mark, probably because a backslash escapes the closing one",
+        )
+        .with_hint(": remove the backslash at the end of the path"));
     }
     Ok(())
 }
@@ -41,9 +64,11 @@ pub(crate) fn check_options(subcommand: &Command, given: &ArgMatches) -> Result<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use super::check_shell_syntax;
     use crate::args::shape;
     use matrixai_client::{Error, ErrorKind};
-    use std::ffi::OsString;
+    use matrixai_platform::names::NameRules;
+    use std::{ffi::OsString, path::Path};
 
     fn error_of(line: &str, path: &str) -> Option<Error> {
         let line = format!("matrixai {}", line.replace("PATH", path));
@@ -86,6 +111,25 @@ mod tests {
             assert!(error_of(line, "s3://lab/a.jsonl").is_none(), "{line}");
             assert!(error_of(line, "hf://datasets/lab/a").is_none(), "{line}");
             assert!(error_of(line, "gs://lab/a.jsonl").is_some(), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_unexpanded_tilde_is_refused() {
+        for path in ["~", "~/results"] {
+            let error = error_of("fetch j -o PATH", path).unwrap();
+            assert!(error.message().contains("has not expanded `~`"), "{error}");
+        }
+        for path in ["./~/results", "~results", "results/~"] {
+            assert!(error_of("fetch j -o PATH", path).is_none(), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_quotation_mark_is_refused_only_on_windows() {
+        for path in [r#"C:\my results""#, r#"C:\my results" --json"#].map(Path::new) {
+            assert!(check_shell_syntax(NameRules::Windows, path).is_err());
+            assert!(check_shell_syntax(NameRules::Linux, path).is_ok());
         }
     }
 }
