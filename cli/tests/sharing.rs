@@ -2,7 +2,9 @@
 //! plans.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, PROGRAM, Process, founded::Founded, images, needs, person::Person};
+use crate::harness::{
+    Cluster, PROGRAM, Process, founded::Founded, images, needs, person::Person, waiting::until,
+};
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
@@ -55,6 +57,29 @@ fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
         let ended = me.run("account show --key saved.key", "");
         assert!(ended.status == 2 && ended.stderr.contains(reason), "{ended:?}");
     }
+}
+
+#[test]
+fn the_status_shows_whether_a_coordinator_is_reachable() {
+    let mut cluster = Cluster::builder().start();
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, "");
+    let data = cluster.home.path().join(format!("worker-{}/data", cluster.workers.len()));
+    let data = data.to_str().unwrap();
+    let has = |state: &str, connected: bool| {
+        let status = me.json("worker status --data", data);
+        status["state"] == state && status["connected"] == connected
+    };
+    cluster.until("the worker is connected", |_| has("working", true));
+    assert!(me.stdout_of("worker status --data", data).starts_with("The worker is running."));
+    me.stdout_of("worker pause --data", data);
+    cluster.until("the paused worker gets answers", |_| has("paused", true));
+
+    cluster.coordinators.iter_mut().for_each(Process::kill);
+    until("the paused worker gets no answers", || has("paused", false));
+    me.stdout_of("worker resume --data", data);
+    until("the worker has no session", || has("working", false));
+    assert!(me.stdout_of("worker status --data", data).contains("not connected"));
 }
 
 #[test]

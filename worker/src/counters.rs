@@ -7,6 +7,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
+use tokio::sync::watch;
 
 /// The label values for the kinds of long-running assignments and for their outcomes.
 const KINDS: [&str; 10] =
@@ -15,7 +16,11 @@ const OUTCOMES: [&str; 3] = ["done", "stopped", "failed"];
 
 /// The counters of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Counters(Mutex<Counts>);
+pub(crate) struct Counters {
+    counts: Mutex<Counts>,
+    /// Whether the worker has a session or, while it is paused, gets answers to its polls.
+    reachable: watch::Sender<bool>,
+}
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -29,9 +34,19 @@ struct Counts {
 impl Counters {
     /// Records that a session with a coordinator has started or ended.
     pub(crate) fn set_connected(&self, connected: bool) {
+        self.set_reachable(connected);
         let mut counts = self.counts();
         counts.connected = connected;
         counts.sessions += f64::from(connected);
+    }
+
+    /// Records whether a coordinator is reachable. Receivers are woken only by a change.
+    pub(crate) fn set_reachable(&self, reachable: bool) {
+        self.reachable.send_if_modified(|known| std::mem::replace(known, reachable) != reachable);
+    }
+
+    pub(crate) fn watch_reachable(&self) -> watch::Receiver<bool> {
+        self.reachable.subscribe()
     }
 
     pub(crate) fn is_connected(&self) -> bool {
@@ -84,6 +99,6 @@ impl Counters {
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

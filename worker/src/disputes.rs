@@ -25,11 +25,20 @@ pub(crate) async fn list(
     coordinators: &Coordinators,
     request: &v1::ListDisputesRequest,
 ) -> v1::ListDisputesReply {
-    let mut all = v1::ListDisputesReply::default();
+    try_list(coordinators, request).await.unwrap_or_default()
+}
+
+/// Works like [`list`], but returns `None` if no coordinator answers.
+pub(crate) async fn try_list(
+    coordinators: &Coordinators,
+    request: &v1::ListDisputesRequest,
+) -> Option<v1::ListDisputesReply> {
+    let mut joined: Option<v1::ListDisputesReply> = None;
     for coordinator in coordinators.preferred_first() {
         let mut client = JobsClient::new(coordinator.channel.clone());
         if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, client.list_disputes(request.clone())).await {
             let v1::ListDisputesReply { disputes, openings, .. } = reply.into_inner();
+            let all = joined.get_or_insert_default();
             all.disputes.extend(disputes);
             all.openings.extend(openings);
             if coordinators.distrusted().is_none() {
@@ -37,7 +46,7 @@ pub(crate) async fn list(
             }
         }
     }
-    all
+    joined
 }
 
 /// Follows a dispute in the background until it is closed, unless it is followed already. Its verdict is

@@ -238,6 +238,7 @@ async fn run_worker(
     let config = config.for_this_system();
     let mut data_dir = DataDir::open(&config.data)?;
     let data = data_dir.root().to_owned();
+    StatusReport::mark_starting(&data);
     let metrics_endpoint = metrics::MetricsEndpoint::start(&config.telemetry, &data).await?;
     if config.cpu_limit == 0.0 {
         limit(&data)?;

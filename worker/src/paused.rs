@@ -65,6 +65,8 @@ pub(crate) async fn wait(
         // A move can take longer than an opening may wait.
         never = open_traces(env, clock, stakes) => match never {},
     }
+    // The polls have ended, and the next session has not been opened yet.
+    env.counters.set_reachable(false);
     env.compute.set_paused(false);
 }
 
@@ -124,11 +126,14 @@ async fn open_trace(env: &RunnerEnv, machine: [u8; 20], key: String) {
     }
 }
 
-/// Returns the disputes and the openings on which the machine's money depends.
+/// Returns the disputes and the openings on which the machine's money depends, and records whether
+/// a coordinator has answered.
 async fn at_stake(env: &RunnerEnv, machine: [u8; 20]) -> v1::ListDisputesReply {
     let request =
         v1::ListDisputesRequest { machine: machine.into(), at_stake: true, ..Default::default() };
-    disputes::list(&env.coordinators, &request).await
+    let reply = disputes::try_list(&env.coordinators, &request).await;
+    env.counters.set_reachable(reply.is_some());
+    reply.unwrap_or_default()
 }
 
 /// Returns the keys of the assignments of the moves that the machine has to make.

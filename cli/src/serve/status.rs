@@ -16,6 +16,7 @@ pub(super) fn run(data: &Path, format: Format) -> Result<()> {
     // The stored state of a worker that has ended is no longer true, but its exposure is.
     let live = report.filter(|_| is_running);
     let keeps_awake = live.as_ref().is_some_and(|report| report.keeps_awake);
+    let connected = live.as_ref().map_or(Some(false), |report| report.connected);
     let (state, reason) = match live {
         Some(report) => (report.state, report.reason),
         None => (if is_running { "starting" } else { "stopped" }.to_owned(), None),
@@ -26,6 +27,7 @@ pub(super) fn run(data: &Path, format: Format) -> Result<()> {
             "running": is_running,
             "state": state,
             "reason": reason,
+            "connected": connected,
             "exposure": exposure,
             "free": exposure.map(|exposure| exposure.is_free(now_ms)),
             "free_from_ms": exposure.and_then(|exposure| exposure.free_from_ms()),
@@ -34,7 +36,13 @@ pub(super) fn run(data: &Path, format: Format) -> Result<()> {
         return Ok(());
     }
     let because = reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
-    let mut text = format!("The worker is {state}{because}.\n");
+    // The state "working" includes an idle worker.
+    let activity = if state == "working" { "running" } else { state.as_str() };
+    let mut text = format!("The worker is {activity}{because}.\n");
+    if is_running && connected == Some(false) {
+        text += "It is not connected to a coordinator, so it gets no work and cannot answer a \
+                 dispute. It keeps trying to connect.\n";
+    }
     text += &exposure.map_or_else(
         || "No coordinator has told it yet what switching off would cost.".to_owned(),
         |exposure| exposure.explain(now_ms),

@@ -46,10 +46,13 @@ type Id = [u8; 20];
 /// The status that a worker has last stored in its data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// "working", "draining" or "paused".
+    /// "starting", "working", "draining" or "paused". An idle worker is also "working".
     pub state: String,
     /// The reason why the worker is draining or paused.
     pub reason: Option<String>,
+    /// Whether the worker has a session or, while it is paused, gets answers to its polls. Workers of
+    /// earlier releases do not report this.
+    pub connected: Option<bool>,
     /// The obligations at stake, or `None` if no coordinator has answered yet.
     pub exposure: Option<Exposure>,
     /// Whether the worker postpones the machine's idle sleep.
@@ -89,6 +92,27 @@ impl StatusReport {
     #[must_use]
     pub fn read(data: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(data.join(FILE)).ok()?).ok()
+    }
+
+    /// Replaces the state that the previous worker has left, and keeps its obligations. The new worker
+    /// reports nothing until it has reached a coordinator, which may take indefinitely.
+    pub(crate) fn mark_starting(data: &Path) {
+        let Some(earlier) = Self::read(data) else { return };
+        let report = Self {
+            state: "starting".to_owned(),
+            reason: None,
+            connected: Some(false),
+            keeps_awake: false,
+            ..earlier
+        };
+        report.write(data);
+    }
+
+    fn write(&self, data: &Path) {
+        let bytes = serde_json::to_vec(self).expect("the report serialises to JSON");
+        if let Err(error) = write_atomically(&data.join(FILE), &bytes, 0o600) {
+            tracing::warn!(%error, "failed to write the status file");
+        }
     }
 }
 
@@ -148,11 +172,13 @@ impl StatusReporter {
             clock: Arc::clone(clock),
             paid_work: Arc::clone(&paid_work),
         };
+        let reachable = env.counters.watch_reachable();
         tokio::spawn(async move {
             let first = Reading { exposure: earlier.exposure, busy_ms: reporter.now_ms() };
             let (sender, readings) = watch::channel(first);
             let running = async {
-                tokio::join!(reporter.read_ledger(&sender), reporter.report(status, readings))
+                let reporting = reporter.report(status, reachable, readings);
+                tokio::join!(reporter.read_ledger(&sender), reporting)
             };
             stopped.guard(running).await;
             reporter.warn_of_absence(sender.borrow().exposure);
@@ -186,6 +212,7 @@ impl StatusReporter {
     async fn report(
         &self,
         mut status: watch::Receiver<WorkerStatus>,
+        mut reachable: watch::Receiver<bool>,
         mut readings: watch::Receiver<Reading>,
     ) {
         let (mut known, mut request) = (StatusReport::default(), None);
@@ -207,9 +234,11 @@ impl StatusReporter {
                 WorkerStatus::Draining(reason) => ("draining", Some(reason)),
                 WorkerStatus::Paused { reason, .. } => ("paused", Some(reason)),
             };
+            let connected = Some(*reachable.borrow_and_update());
             let report = StatusReport {
                 state: state.to_owned(),
                 reason: reason.map(str::to_owned),
+                connected,
                 exposure: reading.exposure,
                 keeps_awake: matches!(request, Some(Ok(_))),
                 trainings: self.paid_work.trainings().iter().map(hex::encode).collect(),
@@ -221,6 +250,7 @@ impl StatusReporter {
             }
             tokio::select! {
                 Ok(()) = status.changed() => {}
+                Ok(()) = reachable.changed() => {}
                 _ = readings.changed() => {}
             }
         }
@@ -250,11 +280,8 @@ impl StatusReporter {
     }
 
     async fn store(&self, report: &StatusReport) {
-        let bytes = serde_json::to_vec(report).expect("the report serialises to JSON");
-        let path = self.data.join(FILE);
-        if let Err(error) = blocking(move || write_atomically(&path, &bytes, 0o600)).await {
-            tracing::warn!(%error, "failed to write the status file");
-        }
+        let (report, data) = (report.clone(), self.data.clone());
+        blocking(move || report.write(&data)).await;
     }
 
     /// Returns the ledger time in ms. A worker that was started paused has only the system's time.
