@@ -202,9 +202,9 @@ pub(super) fn is_connection_refused(status: &Status) -> bool {
 pub(super) fn no_coordinator_error(addresses: &[String]) -> Error {
     let reason = format!("no coordinator listens at {}", addresses.join(", "));
     Error::new(ErrorKind::Unreachable, reason).with_hint(
-        ": start a local cluster with `matrixai \
-        up` or a single coordinator with `matrixai coordinator`, or give the addresses of running \
-        ones with --cluster HOST:PORT,… (MATRIXAI_CLUSTER)",
+        ": try again later, or give the addresses of running coordinators with --cluster \
+        HOST:PORT,… (MATRIXAI_CLUSTER). A full build on Linux can also start a local cluster with \
+        `matrixai up`, or a single coordinator with `matrixai coordinator`",
     )
 }
 
