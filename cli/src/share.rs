@@ -58,8 +58,17 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     let known = StoredIdentity::read(&paths.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::local("start the runtime", error))?;
-    let (cluster, enrolment) =
-        runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known))?;
+    let answer =
+        runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known));
+    let (cluster, enrolment) = match answer {
+        Err(error) if error.kind() == ErrorKind::Unreachable => {
+            let advice = start_without_cluster(&paths)?;
+            // The client's hint is replaced, because it names options that `share` does not use.
+            let replaced = Error::new(error.kind(), error.message()).named(error.name().to_owned());
+            return Err(replaced.with_hint(advice));
+        }
+        answer => answer?,
+    };
     if let Enrolment::Conflict(reason) = &enrolment
         && paths.settings.exists()
     {
@@ -105,6 +114,22 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
         runner.restart(&paths, &ready)?;
     }
     report(args, &paths, runner, wait_until_ready(&paths, runner, &ready)?, enrolled, format)
+}
+
+/// Starts an installed worker that has stopped, because it may have a dispute to answer as soon as a
+/// coordinator is reachable again. Returns the hint for the error that none is reachable now.
+fn start_without_cluster(paths: &InstallPaths) -> Result<&'static str> {
+    if !paths.settings.exists() || !paths.program.exists() {
+        return Ok(". Check the network connection, and run this command again later");
+    }
+    Config::load(Some(&paths.settings), &[]).map_err(|error| config_error(&error))?;
+    let _lock = paths.lock()?;
+    let runner = Runner::of(paths, InstallPaths::was_without_service());
+    if !runner.is_running(paths) && !matrixai_worker::is_running(&paths.data).unwrap_or(false) {
+        runner.restart(paths, &paths.data.join(READY_FILE))?;
+    }
+    Ok(". The installed worker is running, and connects as soon as a coordinator is reachable. \
+        To change its settings or its program, run this command again then")
 }
 
 /// The enrolment status of the machine in the data directory.

@@ -198,6 +198,37 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     assert_eq!(me.json("share --remove", "")["removed"], false);
 }
 
+/// Returns a user with a separate home directory, and the command that shares that user's computer.
+fn sharing_user(cluster: &Cluster) -> (Person, String) {
+    let mut me = Person::new(cluster, "me");
+    let home = me.directory.display().to_string();
+    me.env.extend(
+        ["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"]
+            .map(|name| (name, home.clone())),
+    );
+    me.env.push(("MATRIXAI_NO_SERVICE", "1".to_owned()));
+    let share = format!("share --join {} --owner-account {}", cluster.addresses()[0], me.account);
+    (me, share)
+}
+
+#[test]
+fn a_stopped_worker_is_started_although_no_coordinator_is_reachable() {
+    let mut cluster = Cluster::builder().start();
+    let (me, share) = sharing_user(&cluster);
+    let _shared = Shared(&me);
+    let first = me.json(&share, "");
+    let status = || me.json("worker status --data", first["data"].as_str().unwrap());
+    let pid = fs::read_to_string(me.directory.join("matrixai-share/worker.pid")).unwrap();
+    assert!(Command::new("kill").args(["-KILL", pid.trim()]).status().unwrap().success());
+    until("the worker has stopped", || status()["running"] == false);
+    cluster.coordinators.iter_mut().for_each(Process::kill);
+
+    let ended = me.run("share", "");
+    assert!(ended.status == 3 && ended.stderr.contains("worker is running"), "{ended:?}");
+    until("the worker runs", || status()["running"] == true);
+    assert_eq!(status()["connected"], false);
+}
+
 /// Writes a release bundle whose programs print their name, `build` and their first argument.
 fn write_bundle(directory: &Path, programs: &[&str], build: &str) {
     fs::create_dir_all(directory).unwrap();
