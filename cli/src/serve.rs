@@ -97,8 +97,9 @@ pub(crate) fn worker(args: &WorkerArgs, options: &GlobalOptions, format: Format)
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }
-    let mut config = WorkerConfig::merge(args.config.as_deref(), &flags)
-        .map_err(|error| config_error(&error))?;
+    let mut config = WorkerConfig::merge(args.config.as_deref(), &flags).map_err(|error| {
+        args.config.as_deref().and_then(damaged_settings).unwrap_or_else(|| config_error(&error))
+    })?;
     let member = all_gpus::Member::of_this_process();
     if let Some(member) = member {
         config = member.narrow(config);
@@ -206,6 +207,24 @@ pub(crate) fn config_error(error: &ConfigError) -> Error {
         Some((_, option)) => Error::usage(format!("{option}: {what}")),
         None => Error::usage(error.to_string()),
     }
+}
+
+/// Returns the error for a worker's settings file that contains zero bytes, for which the TOML
+/// parser's message is unreadable.
+pub(crate) fn damaged_settings(file: &std::path::Path) -> Option<Error> {
+    let bytes = file.is_file().then(|| std::fs::read(file).ok())??;
+    let problem = match bytes.as_slice() {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            "is encoded as UTF-16: open it in an editor, and save it with the encoding UTF-8"
+        }
+        other if other.contains(&0) => {
+            "contains zero bytes, probably after a power loss: restore it from a backup. If \
+             `share` wrote it, you can instead delete it and paste the command from the page Share \
+             a device again, which resets the settings and keeps the machine's key"
+        }
+        _ => return None,
+    };
+    Some(Error::usage(format!("the settings file {} {problem}", file.display())))
 }
 
 fn push(flags: &mut Vec<(&'static str, String)>, key: &'static str, value: Option<String>) {

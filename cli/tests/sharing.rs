@@ -229,6 +229,35 @@ fn a_stopped_worker_is_started_although_no_coordinator_is_reachable() {
     assert_eq!(status()["connected"], false);
 }
 
+#[test]
+fn the_remedies_for_damaged_files_keep_the_machine() {
+    let cluster = Cluster::builder().start();
+    let (me, share) = sharing_user(&cluster);
+    let _shared = Shared(&me);
+    let first = me.json(&share, "");
+    me.stdout_of("machine enrol --yes", first["invitation"].as_str().unwrap());
+    let [settings, data] = ["settings", "data"].map(|name| first[name].as_str().unwrap());
+    let connected = || me.json("worker status --data", data)["connected"] == true;
+    until("the worker is connected", connected);
+
+    for (bytes, remedy) in [([0xff, 0xfe, b'#', 0], "UTF-8"), ([0; 4], "delete it")] {
+        fs::write(settings, bytes).unwrap();
+        for ended in [me.run("share", ""), me.run("worker --config", settings)] {
+            let is_explained = ended.stderr.contains(settings) && ended.stderr.contains(remedy);
+            assert!(ended.status == 2 && is_explained, "{ended:?}");
+        }
+    }
+    fs::remove_file(settings).unwrap();
+    assert_eq!(me.json(&share, "")["machine"], first["machine"]);
+
+    let format = Path::new(data).join("format.json");
+    fs::write(&format, [0; 4]).unwrap();
+    assert!(me.run("share", "").stderr.contains("delete only this file"));
+    fs::remove_file(&format).unwrap();
+    assert_eq!(me.json(&share, "")["machine"], first["machine"]);
+    until("the worker is connected without a new enrolment", connected);
+}
+
 /// Writes a release bundle whose programs print their name, `build` and their first argument.
 fn write_bundle(directory: &Path, programs: &[&str], build: &str) {
     fs::create_dir_all(directory).unwrap();

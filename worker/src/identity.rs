@@ -65,7 +65,8 @@ pub enum IdentityError {
         found: u32,
     },
     /// The file that records the data directory's format version is damaged.
-    #[error("{} is not a worker's format file: {what}", path.display())]
+    #[error("{} is not a worker's format file ({what}). A power loss may have damaged it: delete \
+        only this file, and start the worker again. The machine keeps its key and its id", path.display())]
     InvalidFormatFile {
         /// The path of the file that records the data directory's format version.
         path: PathBuf,

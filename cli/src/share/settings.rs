@@ -2,7 +2,10 @@
 //! preserves the owner's later edits.
 
 use super::host::{DEFAULT_SETTINGS, InstallPaths};
-use crate::{args::ShareArgs, serve::config_error};
+use crate::{
+    args::ShareArgs,
+    serve::{config_error, damaged_settings},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, text};
 use std::path::Path;
@@ -57,6 +60,9 @@ pub(super) fn fill_from_saved(
 }
 
 fn saved(file: &Path) -> Result<Option<Table>> {
+    if let Some(error) = damaged_settings(file) {
+        return Err(error);
+    }
     let text = file.exists().then(|| text::read(file, FILE_BYTES_MAX)).transpose()?;
     text.map(|text| parsed(&text, file)).transpose()
 }
