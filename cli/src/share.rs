@@ -23,7 +23,7 @@ use crate::{
     output::{self, Format},
     serve::config_error,
 };
-use files::{remove, write_if_changed};
+use files::{remove, unfinished_removal, write_if_changed};
 use host::{InstallPaths, Runner};
 use matrixai_client::{Error, ErrorKind, Result, ask, format::short_id, rpc::dialer};
 use matrixai_proto::v1;
@@ -276,8 +276,8 @@ fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
     let _lock = paths.lock()?;
     host::uninstall(paths)?;
     let machine = StoredIdentity::read(&paths.data).map_err(local)?.machine.map(hex::encode);
-    matrixai_worker::clear(&paths.data).map_err(local)?;
-    paths.remove()?;
+    matrixai_worker::clear(&paths.data).map_err(local).map_err(unfinished_removal)?;
+    paths.remove().map_err(unfinished_removal)?;
     output::show(
         format,
         &json!({ "removed": true, "machine": machine, "data": paths.data }),

@@ -224,6 +224,12 @@ def test_the_owner_decides_whether_the_worker_starts_at_logon(network: Network, 
     computer.text("share", "--no-service")
     assert not computer.starts_at_logon()
 
+    # A directory in place of a log file makes the deletion fail, as an open file does.
+    obstacle = computer.directory / "worker.previous.log"
+    obstacle.mkdir()
+    assert computer.attempt(windows, "share", "--remove")[0] == 4
+    assert "The worker has stopped" in computer.errors.read_text(errors="replace")
+    obstacle.rmdir()
     computer.text("share", "--remove", program=windows)
     assert computer.files() == {"worker"}
 

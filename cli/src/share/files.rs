@@ -43,3 +43,11 @@ pub(super) fn remove(file: &Path) -> Result<()> {
         _ => Ok(()),
     }
 }
+
+/// Explains a failure of `share --remove` that occurs after the worker has stopped.
+pub(super) fn unfinished_removal(error: Error) -> Error {
+    error.with_detail(
+        ". The worker has stopped, but some of its files remain. Close any program that has them \
+         open, and repeat this command to finish the removal",
+    )
+}

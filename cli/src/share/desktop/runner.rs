@@ -4,7 +4,7 @@ use super::{paths::InstallPaths, supervisor};
 use crate::{
     output,
     share::{
-        files::{NAME, remove},
+        files::{NAME, remove, unfinished_removal},
         log,
         processes::{STOP_WAIT, STOPPING, background_command, wait_until},
     },
@@ -98,6 +98,7 @@ pub(in crate::share) fn uninstall(paths: &InstallPaths) -> Result<()> {
         .iter()
         .chain(&[paths.log.clone(), log::previous(&paths.log)])
         .try_for_each(|file| remove(file))
+        .map_err(unfinished_removal)
 }
 
 fn unregister() -> Result<()> {
