@@ -250,6 +250,15 @@ fn report(
     lines.extend(
         advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))),
     );
+    let pause_hours = config.rest.hours.map(|hours| {
+        let time = |minute: u16| format!("{:02}:{:02}", minute / 60, minute % 60);
+        format!("{}-{}", time(hours.from), time(hours.to))
+    });
+    if let Some(hours) = &pause_hours {
+        lines.push(format!("The worker accepts no new work during {hours} local time every day."));
+    } else if args.rest_hours.is_some() {
+        lines.push("The worker has no daily pause hours.".to_owned());
+    }
     let (data, log) = (host::argument(&paths.data), runner.log(paths));
     lines.push(format!("\n  settings  {}\n  log       {log}", paths.settings.display()));
     lines.push(format!(
@@ -259,6 +268,7 @@ fn report(
         "machine": machine, "enrolled": text("link").is_none(), "invitation": text("invitation"), "link": text("link"),
         "containers_missing": text("containers_missing"), "service": runner.name(), "program": paths.program,
         "settings": paths.settings, "data": paths.data, "log": log, "wsl_task": host::wsl_task(),
+        "pause_hours": pause_hours,
     });
     output::show(format, &value, || lines.join("\n"));
     Ok(())

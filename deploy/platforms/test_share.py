@@ -216,7 +216,10 @@ def test_the_owner_decides_whether_the_worker_starts_at_logon(network: Network, 
 
     shared = computer.json(*first_options(network), "--no-service", "--pause-hours=08:00-18:00", program=windows)
     assert (shared["service"], computer.starts_at_logon()) == ("none", False)
-    assert "does not start at logon" in computer.text("share")
+    assert shared["pause_hours"] == "08:00-18:00"
+    advice = computer.text("share")
+    assert "does not start at logon" in advice and "no new work during 08:00-18:00" in advice, advice
+    assert "no daily pause hours" in computer.text("share", "--pause-hours=")
 
     computer.registry("add", APPROVED_KEY, "/v", NAME, "/t", "REG_BINARY", "/d", "03" + "00" * 11, "/f")
     assert "enable it in Task Manager" in computer.text(*first_options(network))
