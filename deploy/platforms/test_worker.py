@@ -114,7 +114,7 @@ def test_drilling_measures_the_machine_and_the_market_shows_what_it_runs(network
 
     table = linux.text(*network.options("buyer"), "market", "list", "--all").splitlines()
     own, other = (next(line for line in table if machine in line) for machine in (pc.machine, peer))
-    assert "Windows" in own and "  trainings, inference  " in own, own
+    assert "Windows" in own and "  trainings, inference, wasm  " in own, own
     assert "Windows" not in other and "programs, trainings, inference" in other, other
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{network.web}/") as page:
         listing = next(item for item in page.read().decode().split("<li ") if item.startswith(f'id="m{pc.machine}"'))

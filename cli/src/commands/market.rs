@@ -146,9 +146,9 @@ async fn make_offer(context: &CliContext, offer: v1::MakeOffer, yes: bool) -> Re
     let capabilities = own_machine().await?.as_ref().map(Capabilities::of);
     if let Some(capabilities) = capabilities.filter(|capabilities| !capabilities.runs_programs()) {
         let warning = format!(
-            "warning: {} Orders for programs skip this machine, but offering it still locks its \
-             deposit. On Linux, start its worker with `--containers renters` to change that; if you \
-             already have, its log says why containers do not work.",
+            "warning: {} Orders for containers or plain programs skip this machine, but offering \
+             it still locks its deposit. On Linux, start its worker with `--containers renters` \
+             to change that; if you already have, its log says why containers do not work.",
             capabilities.sentence()
         );
         confirm::announce(&warning, yes)?;

@@ -14,6 +14,8 @@ pub(in crate::commands) struct Capabilities {
     internet: bool,
     /// Whether the worker's version answers requests to language models.
     inference: bool,
+    /// Whether the worker runs WASI modules, which need neither containers nor plain programs.
+    wasm: bool,
 }
 
 impl Capabilities {
@@ -22,7 +24,8 @@ impl Capabilities {
         let containers = features.is_some_and(|features| features.containers == RENTERS);
         let internet = containers && features.is_some_and(|features| features.internet == RENTERS);
         let inference = features.is_some_and(|features| features.inference);
-        Self { containers, programs: machine.programs == RENTERS, internet, inference }
+        let wasm = features.is_some_and(|features| features.verified_programs);
+        Self { containers, programs: machine.programs == RENTERS, internet, inference, wasm }
     }
 
     pub(super) const fn runs_programs(self) -> bool {
@@ -37,6 +40,7 @@ impl Capabilities {
             (self.programs, "programs"),
             (true, "trainings"),
             (self.inference, "inference"),
+            (self.wasm, "wasm"),
         ];
         all.into_iter().filter_map(|(has, name)| has.then_some(name)).collect()
     }
@@ -59,6 +63,10 @@ impl Capabilities {
             (false, true) => {
                 format!("Renters can run plain programs and {jobs} on it, but no containers.")
             }
+            (false, false) if self.wasm => format!(
+                "Renters can run WASI modules and {jobs} on it, but no containers and no plain \
+                 programs."
+            ),
             (false, false) => {
                 format!("Renters can run only {jobs} on it: no containers and no plain programs.")
             }
@@ -117,6 +125,14 @@ mod tests {
         let capabilities = Capabilities::of(&v1::Machine { features, ..Default::default() });
         assert_eq!(capabilities.names(), ["trainings", "inference"]);
         assert!(capabilities.sentence().contains("only training or inference jobs"));
+    }
+
+    #[test]
+    fn wasi_modules_are_listed_if_the_worker_runs_them() {
+        let features = Some(v1::Features { verified_programs: true, ..Default::default() });
+        let capabilities = Capabilities::of(&v1::Machine { features, ..Default::default() });
+        assert_eq!(capabilities.names(), ["trainings", "wasm"]);
+        assert!(capabilities.sentence().contains("WASI modules and training jobs"));
     }
 
     #[test]
