@@ -20,7 +20,11 @@ use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_platform::daemon;
 use matrixai_transport::settings::ConfigError;
 use matrixai_worker::{Config as WorkerConfig, StoredIdentity};
-use std::{io, path::PathBuf, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// The interval between attempts to start the server while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
@@ -211,7 +215,7 @@ pub(crate) fn config_error(error: &ConfigError) -> Error {
 
 /// Returns the error for a worker's settings file that contains zero bytes, for which the TOML
 /// parser's message is unreadable.
-pub(crate) fn damaged_settings(file: &std::path::Path) -> Option<Error> {
+pub(crate) fn damaged_settings(file: &Path) -> Option<Error> {
     let bytes = file.is_file().then(|| std::fs::read(file).ok())??;
     let problem = match bytes.as_slice() {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {

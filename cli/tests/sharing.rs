@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
-    Cluster, PROGRAM, Process, founded::Founded, images, needs, person::Person, waiting::until,
+    Cluster, PROGRAM, Process, founded::Founded, images, needs, person::Person, until,
 };
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
