@@ -17,8 +17,8 @@ def adapter(directory: Path) -> bytes:
     return (directory / "adapter_model.safetensors").read_bytes()
 
 
-def fine_tune(network: Network, linux: Program, other: Program) -> None:
-    """Trains on one worker of the other platform and two of Linux, from the other platform's client."""
+def fine_tune(network: Network, linux: Program, other: Program, workers: list[Program]) -> None:
+    """Trains on all of the workers, from the other platform's client."""
     write_chats(linux, "\n")
     write_chats(other, "\r\n" if other.is_windows else "\n")
     size = ["--layers=2", "--width=32", "--vocabulary=257", "--sequence=96", "--steps=10", "--batch=2"]
@@ -27,10 +27,9 @@ def fine_tune(network: Network, linux: Program, other: Program) -> None:
     training = ["train", "--data=chats.jsonl", "--steps=6", "--batch=6", "--seed=1", "--sync=step"]
     linux.json(*training, f"--model={base}", "--here", "--out=here")
 
-    workers = {"other": other, "first": linux, "second": linux}
-    machines = {account: network.add_worker(account, program) for account, program in workers.items()}
+    machines = {f"owner{number}": network.add_worker(f"owner{number}", program) for number, program in enumerate(workers)}
     network.offer(machines)
-    rented = [f"--model={other.path(base)}", "--machines=3", "--budget=20", "--yes", "--out=rented"]
+    rented = [f"--model={other.path(base)}", f"--machines={len(workers)}", "--budget=20", "--yes", "--out=rented"]
     network.run("buyer", *training, *rented, program=other)
     assert adapter(other.home / "rented") == adapter(linux.home / "here")
 
@@ -50,8 +49,9 @@ def fine_tune(network: Network, linux: Program, other: Program) -> None:
 
 
 def test_a_windows_client_fine_tunes_on_windows_and_linux(network: Network, linux: Program, windows: Program) -> None:
-    fine_tune(network, linux, windows)
+    fine_tune(network, linux, windows, [windows, linux, linux])
 
 
-def test_an_arm_client_fine_tunes_on_arm_and_x86(network: Network, linux: Program, arm: Program) -> None:
-    fine_tune(network, linux, arm)
+def test_arm_workers_fine_tune_the_adapter_of_x86(network: Network, linux: Program, arm: Program) -> None:
+    # An emulated worker is about thirty times slower than a native one, so it would get no share of a step beside one.
+    fine_tune(network, linux, arm, [arm, arm])
