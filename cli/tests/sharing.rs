@@ -186,7 +186,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let is_free =
         || me.json("worker status --data", first["data"].as_str().unwrap())["free"].clone();
     cluster.until("the worker knows that the rental's pay is locked", |_| is_free() == false);
-    let removed = me.run("share --remove --json", "");
+    let removed = me.run("share --remove --output json", "");
     assert!(removed.stderr.contains("can still challenge"), "{removed:?}");
     assert_eq!(serde_json::from_str::<Value>(&removed.stdout).unwrap()["machine"], id);
     let left = fs::read_dir(first["data"].as_str().unwrap()).unwrap().count();
