@@ -5,13 +5,12 @@ use super::{circles::paths_by_file, members, metadata, root};
 use std::{collections::BTreeSet, fs};
 
 /// The files that may call `fs::rename`, grouped by their reason.
-const RENAMING: [&str; 30] = [
+const RENAMING: [&str; 29] = [
     // This file implements atomic replacement for all others.
     "proto/files/src/lib.rs",
     // The simulator substitutes its own disk for this file's trait.
     "coordinator/src/files.rs",
     // A partial transfer outlives a failure so that it can resume, or is shared between tasks.
-    "cli/client/src/transfer/named.rs",
     "cli/client/src/transfer/saving.rs",
     "coordinator/src/artifacts/disk.rs",
     "coordinator/src/artifacts/objects.rs",
