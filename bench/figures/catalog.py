@@ -9,6 +9,7 @@ from operator import itemgetter
 from .model import Benchmark, Figure, Output, span
 from .owner import OWNER_BENCHMARKS
 from .platform_bits import PLATFORM_BITS_BENCHMARKS
+from .soak import soak_benchmark
 
 STATE = ("coordinator/state", "proto/protocol")
 LEDGER = (*STATE, "consensus", "coordinator/src", "proto/transport")
@@ -31,24 +32,6 @@ FAMILIES = {"gemma3-4b": "Gemma 3 4B", "ministral3-3b": "Ministral 3 3B", "qwen3
             "qwen3.5-35b-a3b": "Qwen3.5-35B-A3B", "gemma4-e2b": "Gemma 4 E2B", "gemma4-26b-a4b": "Gemma 4 26B-A4B", "gpt-oss-20b": "gpt-oss-20b"}
 GPU_FORMATS = {"Q4_0": "Q4_0", "Q4K": "Q4_K", "Q6K": "Q6_K", "Q8_0": "Q8_0", "Bf16": "BF16"}
 VM_RUNNER = "cargo build --release -p matrixai-vm --example measure"
-
-
-def growth_percent(output: Output, process: str) -> list[float]:
-    return span(percent for name, percent in output["memory_growth_percent"].items() if name.startswith(process))
-
-
-def soak_note(output: Output) -> str:
-    return ", ".join([f"{sum(output['faults'].values()):,} faults", *(f"without the {part}" for part in output["omitted"])])
-
-
-def reserve_note(output: Output) -> str:
-    if "backed network" in output["omitted"]:
-        return "without a reserve contract"
-    return f"{output['reserve']['pay_ins']:,} pay-ins, {output['reserve']['withdrawals']:,} withdrawals"
-
-
-def soak_violations(output: Output, of_growth: bool) -> int:
-    return sum(bool(re.fullmatch(r"the \w+ of \S+ grew from .*", text)) == of_growth for text in output["violations"])
 
 
 def relative_to_short_history(output: Output, name: str) -> float:
@@ -135,21 +118,7 @@ BENCHMARKS = [
         Figure("jobs", "Rate of small jobs relative to no tolerance", lambda o: o.number(r"^jobs-tolerant\.jobs_per_s: .* ratio #"), digits=2, at_least=0.55),
     ]),
 
-    Benchmark("soak", "many-jobs-under-faults",
-              "deploy/chain/build.sh && cargo build --release -p matrixai --example lying_coordinator"
-              " && sudo env PATH=$PATH HOME=$HOME python3 bench/soak.py $MATRIXAI",
-              (*CLUSTER, "proto/chain", "cli/sender", "deploy/chain", "sdk/python/src"), [
-        Figure("money", "Money created or lost, including the reserve contract", itemgetter("money_created_or_lost_mai"), "MAI", at_most=0, note=reserve_note),
-        Figure("commands", "Acknowledged commands lost", itemgetter("acknowledged_commands_lost"), at_most=0),
-        Figure("results", "Wrong results", itemgetter("wrong_results"), at_most=0,
-               note=lambda o: f"{sum(of.get('right', 0) for kind, of in o['outcomes'].items() if kind != 'transfer'):,} right"),
-        Figure("providers", "Money lost by honest providers", itemgetter("money_lost_by_honest_providers_mai"), "MAI", at_most=0),
-        Figure("violations", "Violations concerning money, results or convictions", lambda o: soak_violations(o, False), at_most=0, note=soak_note),
-        Figure("growth", "Measures of memory, threads and open files that grew by over 5 %", lambda o: soak_violations(o, True), at_most=0,
-               note=lambda o: f"of {len(o['growth'])}"),
-        Figure("coordinator", "Growth of a coordinator's memory", lambda o: growth_percent(o, "coordinator"), "%", at_most=5),
-        Figure("worker", "Growth of a worker's memory", lambda o: growth_percent(o, "worker"), "%", at_most=5),
-    ], reports_misses=True),
+    soak_benchmark(CLUSTER),
 
     Benchmark("reserve-gas", "the-reserve-contract", f"deploy/chain/build.sh && env PYTHONPATH={CONTRACTS} python3 {CONTRACTS}/tests/gas.py",
               (CONTRACTS, f"{CONTRACTS}/tests", "deploy/chain"), [
